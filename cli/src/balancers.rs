@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use baton_api::caller::person;
 use baton_api::exit::Failed;
 use baton_api::settings::{BalancerSetup, DefinitionRequest};
-use baton_api::view::CertificateView;
+use baton_api::view::{CertificateView, NodeView};
+use baton_balancer::invitation::NOT_NAMED;
 use baton_protocol::id::{GroupName, NodeName};
 
 use crate::context::Shared;
@@ -20,7 +21,7 @@ const SET_UP_WITHIN: Duration = Duration::from_secs(300);
 /// Time for the first attempts at the certificates. A slow authority takes a minute.
 const CERTIFIED_WITHIN: Duration = Duration::from_secs(180);
 
-/// Sets up the `new` balancers of a group, and waits for the first attempt at each certificate. Returns the lines for a person.
+/// Sets up the `new` balancers of a group or the own nginx of its servers, and waits for the first attempt at each certificate. Returns the lines for a person.
 pub async fn finish(
     shared: &Shared,
     group: &GroupName,
@@ -31,6 +32,16 @@ pub async fn finish(
         lines.push(format!("{balancer}: {}", set_up(shared, group, balancer).await?));
     }
     let view = view_of(shared, group).await?;
+    if view.settings.behind.is_some() {
+        let nodes = shared.client().nodes().await?;
+        let lacks_nginx = |it: &&NodeView| {
+            it.groups.iter().any(|it| it == group.as_str()) && !view.watchers.contains(&it.name)
+        };
+        for server in nodes.iter().filter(lacks_nginx) {
+            set_up(shared, group, &server.name.parse().map_err(Failed::error)?).await?;
+            lines.push(format!("{}: nginx is in front of its two slots", server.name));
+        }
+    }
     if view.settings.domains.names.is_empty() {
         return Ok(lines);
     }
@@ -103,6 +114,8 @@ async fn set_up(shared: &Shared, group: &GroupName, server: &NodeName) -> Result
     while began.elapsed() < SET_UP_WITHIN {
         match shared.client().set_up_balancer(&group, &server).await {
             Ok(BalancerSetup::Done { words }) => return Ok(words),
+            Ok(BalancerSetup::Failed { why })
+                if why.starts_with(NOT_NAMED) && began.elapsed() < SILENT_AT_MOST => {}
             Ok(BalancerSetup::Failed { why }) => return Err(failed(why)),
             Ok(BalancerSetup::Working) => heard = Instant::now(),
             Err(error) if heard.elapsed() >= SILENT_AT_MOST => return Err(failed(error.message)),

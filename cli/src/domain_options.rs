@@ -100,7 +100,13 @@ impl DomainOptions {
             return Ok(None);
         }
         let read = |path: &PathBuf| {
-            saved::read(path, FILE_BYTES_MAX)
+            // The shell expands no `~` after a comma.
+            let in_home = path
+                .strip_prefix("~")
+                .ok()
+                .zip(std::env::home_dir())
+                .map(|(rest, home)| home.join(rest));
+            saved::read(in_home.as_ref().unwrap_or(path), FILE_BYTES_MAX)
                 .map(|it| it + "\n")
                 .map_err(|error| format!("{}: {error}", path.display()))
         };

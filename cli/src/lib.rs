@@ -2,6 +2,7 @@
 //! program with failpoints.
 
 mod balancers;
+mod behind_options;
 mod cli;
 mod commands;
 mod context;

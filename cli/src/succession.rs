@@ -49,7 +49,8 @@ impl Succession {
         await_joined(shared, group, &request.servers).await?;
         let mut lines =
             Vec::from_iter(self.builds.then(|| format!("{} builds for {group}", self.server)));
-        if self.balances {
+        if self.balances || crate::settings::view_of(shared, group).await?.settings.behind.is_some()
+        {
             lines.extend(balancers::finish(shared, group, &request.balancers).await?);
         }
         if self.serves {

@@ -87,6 +87,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::LastServerTaken => return scenario!("rollback-of-the-last.toml"),
         Mutant::RollbackWaitsForBalancer => return scenario!("rollback-past-a-balancer.toml"),
         Mutant::SilentBalancerPassed => return scenario!("balancer-off.toml"),
+        Mutant::ZoneEmptied => return scenario!("last-of-a-zone.toml"),
         Mutant::GroupsCoupled
         | Mutant::SwitchOfProcess
         | Mutant::FilesDrained
@@ -108,7 +109,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 94] = [
+pub const MUTANTS: [Mutant; 95] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -181,6 +182,7 @@ pub const MUTANTS: [Mutant; 94] = [
     Mutant::LastServerTaken,
     Mutant::RollbackWaitsForBalancer,
     Mutant::SilentBalancerPassed,
+    Mutant::ZoneEmptied,
     Mutant::AnyRolloutReplaced,
     Mutant::AlarmLeftOut,
     Mutant::ForeignPortBelieved,

@@ -88,6 +88,8 @@ impl Wish {
 struct Front {
     group: GroupName,
     keeper: Keeper,
+    /// Whether the log had the group at the last look.
+    has_existed: bool,
     /// Last order that the keeper knows of.
     asked_at: LogIndex,
     /// Last attempt to find each other balancer: the time, its addresses, and those at which its key has answered.
@@ -103,6 +105,7 @@ impl Front {
         Self {
             group: group.clone(),
             keeper,
+            has_existed: false,
             asked_at: LogIndex::default(),
             proofs: BTreeMap::new(),
             empty: None,
@@ -112,7 +115,15 @@ impl Front {
 
     async fn look(&mut self, node: &NodeHandle) -> Result<(), String> {
         let name = self.group.clone();
-        let wish = node.look(move |this, _| Wish::of(this, &name)).await.flatten();
+        let seen = node.look(move |this, _| {
+            (Wish::of(this, &name), this.fleet().groups().contains_key(&name))
+        });
+        let Some((wish, exists)) = seen.await else { return Ok(()) };
+        // A later group of this name must not inherit the site.
+        if self.has_existed && !exists {
+            Grant::withdraw(&self.group)?;
+        }
+        self.has_existed = exists;
         if let Some(wish) =
             wish.as_ref().filter(|it| it.asked_at > self.asked_at.max(it.reported.answers))
         {
@@ -121,8 +132,22 @@ impl Front {
         }
         let states = self.work(node, wish.as_ref()).await;
         let Some(wish) = wish else { return states.map(drop) };
+        let granted = Grant::load(&self.group).ok().flatten().map(|it| it.domains);
+        let differs = granted.filter(|it| {
+            it.has_own_certificate != wish.domains.has_own_certificate
+                || it.names.iter().any(|it| !wish.domains.names.contains(it))
+        });
         let state_of = |domain: &Domain| {
             let (urgency, words) = match &states {
+                Ok(_) if differs.is_some() => (
+                    Urgency::Awaited,
+                    format!(
+                        "nginx is prepared for other domains or another certificate than {0} has. Run there: baton server prepare -g {0} --domain {1} --certificate {2}",
+                        self.group,
+                        wish.domains.in_words().replace(' ', ""),
+                        if wish.domains.has_own_certificate { "FILE" } else { "none" }
+                    ),
+                ),
                 Ok(states) if states.contains_key(domain) => {
                     return states.get(domain).cloned().flatten();
                 }
@@ -201,7 +226,7 @@ impl Front {
                 }
                 Some(empty.following(&group, grant))
             }
-            None => before.clone().map(|it| Site { domains: Vec::new(), ..it }),
+            None => before.clone().map(|it| Site { domains: Vec::new(), behind: None, ..it }),
         };
         if site == before {
             return Ok(false);

@@ -99,10 +99,11 @@ impl Keeper {
         // An old log, as from a restored disk, would remove servers.
         let (name, list, ports) = (group.clone(), seen.list.clone(), seen.ports.clone());
         let members = node.look(move |this, _| {
-            let members = Applicant::all(this.fleet(), &name, &list)?;
+            let (mut members, group) =
+                (Applicant::all(this.fleet(), &name, &list)?, this.fleet().groups().get(&name)?);
+            members.retain(|it| group.behind().is_none() || it.node == this.id());
             let ports = with_second_port(this.fleet(), this.id(), &name, ports);
-            let is_shared =
-                this.fleet().groups().get(&name)?.watchers.iter().any(|it| *it != this.id());
+            let is_shared = group.shared_watchers().any(|it| it != this.id());
             this.agent().has_current_log().then_some((members, ports, is_shared))
         });
         let Some((mut members, ports, is_shared)) = members.await.flatten() else { return Ok(()) };

@@ -53,7 +53,7 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 19] = [
+const FEATURES: [(Level, &str); 20] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -94,6 +94,10 @@ const FEATURES: [(Level, &str); 19] = [
     (Level::FIFTH, "baton env undo brings the previous values back"),
     (Level::FIFTH, "a group can have --kind and --separate-files"),
     (Level::FIFTH, "a group can have --domain, and a dead balancer blocks no rollback"),
+    (
+        Level::FIFTH,
+        "a group can have --behind and --zones, and baton.toml can have drain.return_delay",
+    ),
 ];
 
 impl Default for Level {

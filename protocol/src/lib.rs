@@ -11,6 +11,7 @@ pub mod artifact;
 pub mod assertion;
 pub mod backoff;
 pub mod baton_toml;
+pub mod behind;
 pub mod codec;
 pub mod consensus;
 pub mod coordinator;

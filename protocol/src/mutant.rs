@@ -154,6 +154,8 @@ pub enum Mutant {
     RollbackWaitsForBalancer,
     /// A new release spreads although a balancer's node is silent, and nobody has said that it is off.
     SilentBalancerPassed,
+    /// A permit takes the last serving server of a zone.
+    ZoneEmptied,
     /// A deployment replaces any rollout that is under way.
     AnyRolloutReplaced,
     /// A release that refuses most requests counts as one that serves them.

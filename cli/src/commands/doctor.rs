@@ -27,7 +27,10 @@ fn in_words(report: &Examination) -> String {
             .as_ref()
             .is_some_and(|problem| findings.any(|it| it.problem.ends_with(problem)))
     };
-    let sites = report.sites.values().flatten().filter(|it| !is_told(it)).map(ToString::to_string);
+    let sites = report
+        .sites
+        .values()
+        .flat_map(|sites| SiteView::texts(sites.iter().filter(|it| !is_told(it))));
     sites
         .chain(report.findings.iter().map(Finding::to_text))
         .chain(verdict)

@@ -37,6 +37,17 @@ impl Project {
         self.logins.get(server).or_else(typed).cloned()
     }
 
+    /// Lets commands run on `successor` where they have run on the replaced server `old`.
+    pub fn succeed(&mut self, old: &str, successor: &str) {
+        let (Some(old), Some(new)) = (self.known_login(old), self.known_login(successor)) else {
+            return;
+        };
+        if old.host != new.host && self.hosts().contains(&old.host.as_str()) {
+            self.entries.retain(|it| it.host != old.host && it.host != new.host);
+            self.entries.push(new);
+        }
+    }
+
     pub fn hosts(&self) -> Vec<&str> {
         self.entries.iter().map(|it| it.host.as_str()).collect()
     }

@@ -59,6 +59,14 @@ pub fn settings_lines(settings: &SettingsView) -> String {
         ("servers", joined(&settings.servers)),
         ("balancers", joined(&settings.balancers)),
         ("domains", Vec::from_iter(settings.domains.names.iter().map(|it| it.as_str())).join(", ")),
+        (
+            "behind",
+            settings
+                .behind
+                .as_ref()
+                .map(|it| format!("{}, at port {}", it.in_words(), it.port))
+                .unwrap_or_default(),
+        ),
         ("builder", settings.builder.clone().unwrap_or_default()),
         ("kind", settings.kind.map(|it| it.name().to_owned()).unwrap_or_default()),
         ("port", port(settings.port)),
@@ -144,6 +152,9 @@ fn policy_lines(group: &GroupView) -> String {
                 time(policy.absent_after_ms)
             )
         }
+    }
+    if policy.zones == baton_protocol::fleet::zones::Zones::OneByOne {
+        lines += &format!("\n{name}: a rollout goes zone by zone");
     }
     for window in &policy.freeze {
         lines += &format!("\n{name}: freeze window {window} ({})", policy.time_zone);

@@ -309,7 +309,7 @@ fn last_word(view: &RolloutView) -> String {
         .iter()
         .filter(|_| view.phase == RolloutState::Done)
         .find_map(|it| Some(format!("warning: on {}, {}", it.name, it.foreign_port.as_ref()?)));
-    let sites = Vec::from_iter(view.sites.iter().map(ToString::to_string)).join("\n");
+    let sites = baton_api::view::SiteView::texts(&view.sites).join("\n");
     let sites = Some(sites).filter(|it| !it.is_empty());
     [port, errors, left, sites, Some(result(view)), correction]
         .into_iter()

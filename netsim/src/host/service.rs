@@ -278,9 +278,11 @@ impl Service {
             (Step::Dies, Process::Running { .. } | Process::Starting(_) | Process::Ending(_)) => {
                 self.end("by itself")
             }
-            (Step::Drained, _) if self.watched => {
-                Some(ServiceEvent::Connections(Connections { open: self.streams(), newest: None }))
-            }
+            (Step::Drained, _) if self.watched => Some(ServiceEvent::Connections(Connections {
+                open: self.streams(),
+                newest: None,
+                last_request: None,
+            })),
             _ => None,
         };
         self.settle();

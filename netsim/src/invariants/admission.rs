@@ -43,6 +43,7 @@ pub(super) fn check(
     let down = judge.counted_since.iter().filter(|(_, since)| long(since)).map(|(node, _)| *node);
     let down = down.filter(|node| judge.down_since.get(node).is_some_and(long));
     let mut out: BTreeSet<NodeId> = down.collect();
+    super::zones::check(judge, hosts, (machine, permit), &out)?;
     out.insert(machine.config.node);
     let limit = judge.limit_of_late(now, KNOWN_AFTER);
     if out.len() <= limit as usize {

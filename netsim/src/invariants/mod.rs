@@ -42,6 +42,7 @@ pub(crate) mod users;
 mod warm_up;
 mod watch;
 mod way_back;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 

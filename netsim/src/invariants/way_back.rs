@@ -67,6 +67,11 @@ impl Rollbacks {
 }
 
 impl Judge {
+    /// Whether a holder may still act for a rollback.
+    pub(super) fn has_gone_back(&self) -> bool {
+        self.rollbacks.went_back.is_some_and(|it| self.now.since(it) <= ACTS_WITHIN)
+    }
+
     /// Judges a permit of a rollback whose holder goes while the cap is used up by `out`; `None` for any other permit.
     pub(super) fn check_way_back(
         &self,
@@ -75,7 +80,7 @@ impl Judge {
     ) -> Option<Result<(), String>> {
         let is_recent =
             |time: Option<Instant>| time.is_some_and(|it| self.now.since(it) <= ACTS_WITHIN);
-        permit.step().filter(|_| is_recent(self.rollbacks.went_back))?;
+        permit.step().filter(|_| self.has_gone_back())?;
         let member = self.newest.groups().get(&group())?.members.get(&permit.node);
         let is_last = self.counted_since.keys().all(|node| out.contains(node))
             && member.is_some_and(|it| it.ports.side_by_side.is_none());

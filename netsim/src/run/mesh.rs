@@ -358,6 +358,7 @@ fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
             listen: Some("127.0.0.1:80".to_owned()),
             timeout: DRAIN_TIMEOUT,
             balancer_delay,
+            return_delay: None,
             on_timeout,
         },
         tasks: Vec::new(),

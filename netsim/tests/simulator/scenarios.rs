@@ -64,6 +64,7 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::LastServerTaken, "the last serving server"),
         (Mutant::RollbackWaitsForBalancer, "no server goes back"),
         (Mutant::SilentBalancerPassed, "rule Dead balancer"),
+        (Mutant::ZoneEmptied, "rule Zones"),
         (Mutant::AnyRolloutReplaced, "rule Correction"),
         (Mutant::StaleServes, "comes back with a stale release"),
         (Mutant::StaleSettingsStay, "rule Settings"),

@@ -173,6 +173,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::LastServerTaken
         | Mutant::RollbackWaitsForBalancer
         | Mutant::SilentBalancerPassed
+        | Mutant::ZoneEmptied
         | Mutant::AnyRolloutReplaced
         | Mutant::AlarmLeftOut
         | Mutant::WatchSkipped

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use baton_protocol::artifact::build::EarlierBuild;
 use baton_protocol::artifact::header::Header;
+use baton_protocol::behind::Behind;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::settings::definition::{Builder, Domains, GroupKind};
@@ -38,6 +39,8 @@ pub struct DefinitionRequest {
     pub builder: Option<Builder<NodeName>>,
     /// Domains in place of the present ones. `baton server prepare` gives them to a balancer.
     pub domains: Option<Domains>,
+    /// Outer balancer in place of the present one. `baton server prepare` gives each server its nginx for that.
+    pub behind: Option<Behind>,
     /// Person who acts.
     pub person: String,
 }
@@ -105,6 +108,8 @@ pub struct SettingsView {
     pub builder: Option<String>,
     /// Domains that the balancers serve.
     pub domains: Domains,
+    /// Outer balancer, if each server has its own nginx.
+    pub behind: Option<Behind>,
     /// Values of placeholders.
     pub vars: BTreeMap<String, String>,
     /// Names of the changed `vars` and variables that wait for a deployment or a restart.
@@ -182,6 +187,7 @@ impl SettingsView {
             builder: definition.builder.and_then(|it| fleet.builder(it)).map(|it| fleet.called(it)),
             port: definition.layout.port,
             domains: definition.domains.unwrap_or_default(),
+            behind: definition.behind,
             second_port: definition.layout.second_port,
             kind: definition.layout.kind,
             separate_files: definition.layout.separate_files == Some(true),

@@ -10,6 +10,7 @@ use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use serde::{Deserialize, Serialize};
 
+use crate::domains::Grant;
 use baton_api::settings::BalancerSetup;
 use baton_api::systemctl::systemctl;
 use baton_files::access::Access;
@@ -20,6 +21,9 @@ const HAPROXY_FILE: &str = "/etc/haproxy/haproxy.cfg";
 
 /// Runs the command in its arguments. Its output gets the name of its result only at its end.
 const SCRIPT: &str = r#"if "$@" >"$0.running" 2>&1; then mv "$0.running" "$0.done"; else mv "$0.running" "$0.failed"; fi"#;
+
+/// Beginning of the refusal of a node whose log does not have the order, perhaps not yet.
+pub const NOT_NAMED: &str = "no order has named it as a balancer of";
 
 /// Question of another node: how far the setup for a group is. The first one begins it.
 #[derive(Serialize, Deserialize)]
@@ -34,11 +38,15 @@ impl Invitation {
     pub fn check(&self, this: &Node) -> Result<(), String> {
         let (fleet, name) = (this.fleet(), &self.set_up_balancer);
         let group = fleet.groups().get(name);
+        if group.is_some_and(|it| it.behind().is_some() && it.members.contains_key(&this.id())) {
+            let is_prepared = Grant::load(name)?.is_some_and(|it| it.behind.is_some());
+            return is_prepared.then_some(()).ok_or_else(|| format!("it is not prepared for an outer balancer. Run there: baton server prepare -g {name}"));
+        }
         if !group
             .and_then(|it| it.settings.definition.as_ref())
             .is_some_and(|it| it.balancers.contains(&this.id()))
         {
-            return Err(format!("no order has named it as a balancer of {name}"));
+            return Err(format!("{NOT_NAMED} {name}"));
         }
         match group
             .into_iter()
@@ -99,6 +107,9 @@ fn arguments(config: &Config, group: &GroupName) -> Result<Vec<&'static str>, St
     );
     let runs = |unit| systemctl(&["is-active", "--quiet", unit]).is_ok();
     match (runs("nginx"), runs("haproxy")) {
+        (true, _) if Grant::load(group)?.is_some_and(|it| it.behind.is_some()) => {
+            Ok(vec!["nginx", "--apply"])
+        }
         _ if !config.balancer.follows => {
             Err(format!("its node.toml has follow = false. Run there: {by_hand}"))
         }
@@ -111,7 +122,7 @@ fn arguments(config: &Config, group: &GroupName) -> Result<Vec<&'static str>, St
             Err(format!("both nginx and HAProxy run there. Choose one, and run there: {by_hand}"))
         }
         (false, false) => Err(
-            "neither nginx nor HAProxy runs there. Install one of them, and repeat this command"
+            "neither nginx nor HAProxy runs there. Install or start one of them, and repeat this command"
                 .to_owned(),
         ),
     }

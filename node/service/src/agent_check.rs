@@ -8,19 +8,21 @@
 //! An agent that cannot be reached is no error to HAProxy, which then keeps the last state. So while the state
 //! of a service is unknown, the connection is closed without an answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use baton_protocol::id::GroupName;
 use baton_protocol::slot::{InstanceName, Slot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use super::askers::{Askers, Question};
 use super::{check_request, http_check};
 use baton_host::quota::Places;
 
@@ -85,7 +87,14 @@ pub(super) fn one_line(reason: &str) -> String {
     reason.trim().chars().take(REASON_CHARS_MAX).map(plain).collect()
 }
 
-type States = Arc<Mutex<BTreeMap<InstanceName, AgentState>>>;
+/// States of the instances, and the questions about them.
+#[derive(Debug, Default)]
+struct Known {
+    states: BTreeMap<InstanceName, AgentState>,
+    askers: Askers,
+}
+
+type States = Arc<Mutex<Known>>;
 
 /// Listener that answers for this node's groups until it is dropped.
 #[derive(Debug)]
@@ -118,7 +127,12 @@ impl AgentCheck {
 
     /// Sets the reported state.
     pub fn set(&self, instance: InstanceName, state: AgentState) {
-        locked(&self.states).insert(instance, state);
+        locked(&self.states).states.insert(instance, state);
+    }
+
+    /// Returns whether balancers check a group only for the whole server.
+    pub fn is_checked_as_whole(&self, group: &GroupName) -> bool {
+        locked(&self.states).askers.ask_only_whole(Instant::now(), group)
     }
 }
 
@@ -129,7 +143,7 @@ impl Drop for AgentCheck {
 }
 
 /// Locks the states. A panic leaves them whole, because each change is one step.
-fn locked(states: &States) -> std::sync::MutexGuard<'_, BTreeMap<InstanceName, AgentState>> {
+fn locked(states: &States) -> std::sync::MutexGuard<'_, Known> {
     states.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -165,7 +179,7 @@ async fn serve(listener: TcpListener, states: States) {
 async fn answer(mut stream: TcpStream, states: &States) -> io::Result<()> {
     let line = read_line(&mut stream).await;
     let answer = match check_request::group_asked_for(&line) {
-        Some(instance) => http_check::response(state_for(instance, states).as_ref()),
+        Some(path) => http_check::response(locked(states).health(path).as_ref()),
         None => match state_for(&line, states) {
             Some(state) => state.to_string(),
             None => return Ok(()),
@@ -199,7 +213,7 @@ async fn read_line(stream: &mut TcpStream) -> String {
 /// Returns the state of the group that the line names. Without a name, returns the worst state of all groups.
 /// An unknown name is a mistake in a configuration, or this daemon has just started: then there is no answer.
 fn state_for(line: &str, states: &States) -> Option<AgentState> {
-    let states = locked(states);
+    let Known { states, askers } = &mut *locked(states);
     if line.is_empty() {
         return worst(
             states.iter().filter(|(name, _)| name.slot == Slot::First).map(|(_, state)| state),
@@ -207,7 +221,50 @@ fn state_for(line: &str, states: &States) -> Option<AgentState> {
         .cloned();
     }
     let name: InstanceName = line.parse().ok()?;
-    states.get(&name).cloned()
+    let state = states.get(&name)?;
+    askers.note(Instant::now(), &name.name, Question::Agent);
+    Some(state.clone())
+}
+
+impl Known {
+    /// Returns the state for a health path: that of one slot for `web:1` and `web:2`, and otherwise that of the whole server.
+    fn health(&mut self, path: &str) -> Option<AgentState> {
+        let (path, now) =
+            (path.split('?').next().unwrap_or_default().trim_end_matches('/'), Instant::now());
+        let groups = BTreeSet::from_iter(self.states.keys().map(|it| it.name.clone()));
+        if path.is_empty() {
+            groups.iter().for_each(|it| self.askers.note(now, it, Question::Whole));
+            return worst(groups.iter().filter_map(|it| self.whole(it))).cloned();
+        }
+        let name = path
+            .strip_suffix(":1")
+            .unwrap_or(path)
+            .parse()
+            .ok()
+            .filter(|it: &InstanceName| groups.contains(&it.name))?;
+        let question = match name.slot {
+            Slot::Second => Question::Second,
+            // Beside checks of `web:2`, `web` has always stood for the first slot.
+            Slot::First if path.ends_with(":1") || self.askers.ask_for_second(now, &name.name) => {
+                Question::First
+            }
+            Slot::First => Question::Whole,
+        };
+        self.askers.note(now, &name.name, question);
+        if question == Question::Whole {
+            self.whole(&name.name).cloned()
+        } else {
+            self.states.get(&name).cloned()
+        }
+    }
+
+    /// Returns the state of the slot that serves best.
+    fn whole(&self, group: &GroupName) -> Option<&AgentState> {
+        Slot::BOTH
+            .iter()
+            .filter_map(|it| self.states.get(&it.of(group)))
+            .min_by_key(|it| (**it == AgentState::Idle, *it))
+    }
 }
 
 fn worst<'a>(states: impl Iterator<Item = &'a AgentState>) -> Option<&'a AgentState> {

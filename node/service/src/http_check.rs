@@ -1,7 +1,7 @@
 //! HTTP health checks of load balancers other than HAProxy, answered on the port of the agent-check.
 //!
-//! `GET /web` asks for the group `web`, `GET /` for all groups of this node. The answer is 200 while the
-//! service is to get requests, and 503 while it drains, starts or fails. The reason stands in the status line,
+//! `GET /web` asks for the group `web`, `GET /` for all groups of this node, and `/web:1` and `/web:2` for one slot. The answer is 200 while a
+//! slot is to get requests, and 503 while it drains, starts or fails. The reason stands in the status line,
 //! which balancers log.
 
 use super::agent_check::{AgentState, one_line};

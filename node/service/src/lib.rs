@@ -9,7 +9,7 @@
 //!   [`drain`]: the connections that it still has; `boot`, `shutdown`: its start and its end with the machine;
 //!   `removal`: its end with its group
 //! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
-//! * [`agent_check`], `check_request`, `http_check`: the agent that tells balancers whether to send to it
+//! * [`agent_check`], `askers`, `check_request`, `http_check`: the agent that tells balancers whether to send to it
 //! * `variables`: its files of variables; `fitness`: what this server has against a release; [`effect`]: which settings of the group reach it;
 //!   [`storage`]: whether other servers see its users' files
 //! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`], [`output`]: its output;
@@ -17,6 +17,7 @@
 
 pub mod adopted;
 pub mod agent_check;
+mod askers;
 pub(crate) mod attempts;
 pub mod boot;
 mod check_request;

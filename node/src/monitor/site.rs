@@ -33,9 +33,13 @@ pub(super) fn group_in(question: &[u8]) -> Option<GroupName> {
 pub(crate) async fn of(node: &NodeHandle, group: GroupName) -> Vec<SiteView> {
     let question = format!("{QUESTION}{group}").into_bytes();
     let watchers = node.look(move |this, _| {
-        let all = this.fleet().groups().get(&group).into_iter().flat_map(|it| &it.watchers);
+        let group = this.fleet().groups().get(&group);
+        let all = group.into_iter().flat_map(|it| &it.watchers);
         let near =
             all.filter(|it| **it == this.id() || this.connected().any(|other| other == **it));
+        // The own nginx of all servers have the same site.
+        let near =
+            near.take(if group.is_some_and(|it| it.behind().is_some()) { 1 } else { usize::MAX });
         Vec::from_iter(near.map(|it| (*it, this.fleet().called(*it))))
     });
     let answers = watchers.await.unwrap_or_default().into_iter().map(async |(id, balancer)| {

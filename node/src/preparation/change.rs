@@ -18,7 +18,7 @@ use baton_protocol::text::shorten;
 const QUOTED_BYTES_MAX: usize = 1000;
 
 /// Link to the site with which Debian's package of nginx takes port 80.
-const DEFAULT_SITE: &str = "/etc/nginx/sites-enabled/default";
+pub(super) const DEFAULT_SITE: &str = "/etc/nginx/sites-enabled/default";
 
 /// Owner and mode of a file, by names, because numbers differ between servers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub(super) struct NewFile {
 pub(super) enum Change {
     /// Packages of the system.
     Install(Vec<&'static str>),
-    /// Removal of the site of a package that baton has just installed.
+    /// Removal of the site that comes with the package.
     DropDefaultSite,
     Run(Vec<String>),
     Directory(PathBuf, Rights),
@@ -73,7 +73,7 @@ impl Change {
     pub(super) fn in_words(&self) -> String {
         match self {
             Self::Install(packages) => format!("install the packages {}", packages.join(" ")),
-            Self::DropDefaultSite => "turn off the welcome page of the new nginx".to_owned(),
+            Self::DropDefaultSite => "turn off the welcome page of nginx".to_owned(),
             Self::Run(words) => format!("run {}", words.join(" ")),
             Self::Directory(path, rights) => {
                 format!("make the directory {} ({})", path.display(), rights.in_words())

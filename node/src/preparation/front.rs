@@ -54,6 +54,7 @@ impl Front {
         }
         let file = match &before {
             None if names.is_empty() => return Ok(()),
+            Some(grant) if names.is_empty() && grant.behind.is_some() => return Ok(()),
             Some(grant) if names.is_empty() => grant.file.clone(),
             // Another file would leave the site in the earlier one.
             _ => self
@@ -62,7 +63,7 @@ impl Front {
         };
         self.take_from_others(plan, group)?;
         self.add_certificate(plan, group)?;
-        let grant = Grant { domains: self.domains.clone(), file };
+        let grant = Grant { domains: self.domains.clone(), file, behind: None };
         if before.as_ref() != Some(&grant) {
             plan.changes.push(change_to(group, before.as_ref(), &grant)?);
         }
@@ -71,54 +72,28 @@ impl Front {
 
     /// Adds nginx and certbot. Returns the file for the site.
     fn add_programs(&self, plan: &mut Plan, group: &GroupName) -> Result<PathBuf, String> {
-        let runs = |unit| systemctl(&["is-active", "--quiet", unit]).is_ok();
         if runs("haproxy") {
             return Err("HAProxy runs there, and --domain writes a site for nginx. Keep your frontend in HAProxy, and leave --domain out".to_owned());
         }
-        let has_nginx = program::named("nginx").is_some();
-        for port in [80, 443] {
-            let by_nginx =
-                || runs("nginx") && output(&["nginx", "-T"]).is_ok_and(|it| listens(&it, port));
-            if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() && !by_nginx() {
-                return Err(format!(
-                    "another program than nginx has port {port}. To find it: ss -ltnp 'sport = {port}'"
-                ));
-            }
-        }
-        let survey = if has_nginx {
+        let lacks_certbot =
+            !self.domains.has_own_certificate && program::named("certbot").is_none();
+        add_running_nginx(plan, &[80, 443], lacks_certbot.then_some("certbot"))?;
+        let survey = if program::named("nginx").is_some() {
             Survey::of(group, &self.domains.names)?
         } else {
             Survey::of_package(group)
         };
-        let lacks_certbot =
-            !self.domains.has_own_certificate && program::named("certbot").is_none();
-        add_nginx(plan, lacks_certbot.then_some("certbot"))?;
-        if !has_nginx || !runs("nginx") {
-            plan.changes.push(Change::run(&["systemctl", "enable", "--now", "nginx"]));
-        }
         if !self.domains.has_own_certificate && !lacks_certbot && !TIMERS.into_iter().any(runs) {
             match TIMERS.into_iter().find(|it| systemctl(&["cat", it]).is_ok()) {
                 Some(timer) => plan.changes.push(Change::run(&["systemctl", "enable", "--now", timer])),
                 None => plan.notes.push("certbot has no timer. Unless cron runs `certbot renew`, only a running baton renews certificates".to_owned()),
             }
         }
-        let new = |path, text: &str| {
-            Change::File(NewFile {
-                path,
-                text: text.to_owned(),
-                rights: Rights::public(),
-                is_secret: false,
-            })
-        };
-        // A person may have deleted or renamed the file.
-        if !own_lines(group).exists() {
-            let text = "# Files *.conf in this directory are for the block server, and *.location for its location.\nclient_max_body_size 100m;\n";
-            plan.changes.push(new(own_lines(group).join("uploads.conf"), text));
-        }
+        add_own_lines(plan, group, &[]);
         if !survey.has_name_size
             && self.domains.names.iter().any(|it| it.as_str().len() > NAME_BYTES_MAX)
         {
-            plan.changes.push(new(
+            plan.changes.push(new_file(
                 "/etc/nginx/conf.d/baton-long-names.conf".into(),
                 "server_names_hash_bucket_size 256;\n",
             ));
@@ -137,8 +112,17 @@ impl Front {
                 continue;
             };
             if self.groups.as_ref().is_none_or(|it| it.contains(other)) {
+                let rest = Vec::from_iter(
+                    before
+                        .domains
+                        .names
+                        .iter()
+                        .filter(|it| !self.domains.names.contains(it))
+                        .map(Domain::as_str),
+                );
+                let rest = if rest.is_empty() { "none".to_owned() } else { rest.join(",") };
                 return Err(format!(
-                    "the group {other} has {domain}. Take it from there first: baton group set {other} --domain none"
+                    "the group {other} has {domain}. Take it from there first: baton group set {other} --domain {rest}"
                 ));
             }
             let grant = Grant { domains: Domains::default(), ..before.clone() };
@@ -149,6 +133,8 @@ impl Front {
 
     fn add_certificate(&self, plan: &mut Plan, group: &GroupName) -> Result<(), String> {
         if !self.domains.has_own_certificate || self.domains.names.is_empty() {
+            let unused = Some(own_certificate(group)).filter(|it| it.exists());
+            plan.notes.extend(unused.map(|it| format!("{} keeps your earlier certificate and its key. Delete it once no site shows it", it.display())));
             return Ok(());
         }
         let (path, present) = (own_certificate(group), certificate_here(group));
@@ -160,6 +146,9 @@ impl Front {
         let end = bundle
             .check(&self.domains.names, clock::wall())
             .map_err(|why| format!("{why}. {advice}"))?;
+        if bundle.lacks_chain() {
+            plan.notes.push("the certificate comes without its chain, and clients refuse it unless they know its issuer. Use fullchain.pem, or add the intermediate's file".to_owned());
+        }
         if present.as_ref() != Some(bundle) {
             let words = format!(
                 "write your certificate, which ends on {}, and its key into {}",
@@ -175,6 +164,59 @@ impl Front {
         }
         Ok(())
     }
+}
+
+fn runs(unit: &str) -> bool {
+    systemctl(&["is-active", "--quiet", unit]).is_ok()
+}
+
+fn new_file(path: PathBuf, text: &str) -> Change {
+    Change::File(NewFile {
+        path,
+        text: text.to_owned(),
+        rights: Rights::public(),
+        is_secret: false,
+    })
+}
+
+/// Adds an nginx that runs and can have these ports, and a further package.
+pub(super) fn add_running_nginx(
+    plan: &mut Plan,
+    ports: &[u16],
+    package: Option<&'static str>,
+) -> Result<(), String> {
+    for &port in ports {
+        let by_nginx =
+            || runs("nginx") && output(&["nginx", "-T"]).is_ok_and(|it| listens(&it, port));
+        if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() && !by_nginx() {
+            return Err(format!(
+                "another program than nginx has port {port}. To find it: ss -ltnp 'sport = {port}'"
+            ));
+        }
+    }
+    add_nginx(plan, package)?;
+    if program::named("nginx").is_none() || !runs("nginx") {
+        plan.changes.push(Change::run(&["systemctl", "enable", "--now", "nginx"]));
+    }
+    Ok(())
+}
+
+/// Adds the first files with a person's own lines for a site, and these `further` ones. A person may delete or rename them.
+pub(super) fn add_own_lines(plan: &mut Plan, group: &GroupName, further: &[(&str, &str)]) {
+    let uploads = "# Files *.conf in this directory are for the block server, and *.location for its location.\nclient_max_body_size 100m;\n";
+    let files = [&[("uploads.conf", uploads)], further].concat();
+    plan.changes.extend(
+        files
+            .iter()
+            .filter(|_| !own_lines(group).exists())
+            .map(|(name, text)| new_file(own_lines(group).join(name), text)),
+    );
+}
+
+/// Returns the change that stores a grant, with the words for its effect.
+pub(super) fn stored(group: &GroupName, grant: &Grant, words: String) -> Result<Change, String> {
+    let text = serde_json::to_string_pretty(grant).map_err(|it| it.to_string())? + "\n";
+    Ok(Change::Replace { path: Grant::path(group), text, access: Access::Public, words })
 }
 
 /// Returns whether a configuration of nginx has a `listen` with this port.
@@ -213,10 +255,10 @@ fn change_to(group: &GroupName, before: Option<&Grant>, grant: &Grant) -> Result
     if let Some(first) = names.first().filter(|_| earlier.is_empty()) {
         let [pair, _] = grant.pairs(group, first);
         let site = Site {
-            domains: vec![(first.clone(), Some((pair, "its number".to_owned())))],
+            domains: vec![(first.clone(), Some((pair, "its checksum".to_owned())))],
             ..Site::empty(grant)
         };
-        let text = site_files(group, &site).pop().map(|(_, text)| text).unwrap_or_default();
+        let text = site_files(group, &site, None).pop().map(|(_, text)| text).unwrap_or_default();
         let servers = text
             .split("\nupstream ")
             .next()
@@ -228,8 +270,7 @@ fn change_to(group: &GroupName, before: Option<&Grant>, grant: &Grant) -> Result
             indented(servers)
         );
     }
-    let text = serde_json::to_string_pretty(grant).map_err(|it| it.to_string())? + "\n";
-    Ok(Change::Replace { path, text, access: Access::Public, words })
+    stored(group, grant, words)
 }
 
 #[cfg(test)]

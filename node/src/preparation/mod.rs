@@ -3,8 +3,9 @@
 //! All this gives power over the machine. So only a command of root does it, after a person has seen the [`Plan`], and never a daemon.
 //!
 //! * `change`: single changes; `kind`: those for a container or a site; [`model`]: those that make a server like another one;
-//!   [`front`]: those for the domains of a balancer
+//!   [`front`]: those for the domains of a balancer; [`behind`]: those for an outer balancer
 
+pub mod behind;
 mod change;
 pub mod front;
 mod kind;
@@ -39,6 +40,9 @@ pub struct Request {
     /// Site that the server is to have as a balancer of the group.
     #[serde(default)]
     pub front: Option<Front>,
+    /// Site that the server is to have for an outer balancer.
+    #[serde(default)]
+    pub outer: Option<behind::Outer>,
 }
 
 impl Request {
@@ -51,6 +55,7 @@ impl Request {
             like: None,
             only_builds: false,
             front: None,
+            outer: None,
         }
     }
 }
@@ -101,6 +106,9 @@ impl Plan {
         }
         if let Some(front) = &request.front {
             front.add_to(&mut plan, group)?;
+        }
+        if let Some(outer) = &request.outer {
+            outer.add_to(&mut plan, group)?;
         }
         // The last change, so that the daemon never has a group that cannot run.
         if after != before {

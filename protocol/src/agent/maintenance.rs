@@ -63,9 +63,14 @@ impl MaintenanceHolder {
         self.held.as_ref().map(|held| held.permit)
     }
 
+    /// Whether the open permit is for an upgrade of baton, which leaves the services in use.
+    pub(super) fn is_upgrade(&self) -> bool {
+        self.held.as_ref().is_some_and(|held| held.is_upgrade)
+    }
+
     /// Returns the use of this node's services that the maintenance allows.
     pub(super) fn usage(&self) -> Usage {
-        if self.held.as_ref().is_some_and(|held| held.is_upgrade) {
+        if self.is_upgrade() {
             return Usage::InUse;
         }
         if self.beginning.has_begun() {
@@ -98,12 +103,13 @@ impl MaintenanceHolder {
     }
 
     /// Takes every step that is due. `incarnation` is that of the node, once the log has confirmed it. Before that, the
-    /// log may be old. `unready` are the groups whose services are not proven ready and in use.
+    /// log may be old. `unready` are the groups whose services are not proven ready and in use, with the time that their
+    /// balancers need to take a server back.
     pub(super) fn advance(
         &mut self,
         now: Instant,
         incarnation: Option<Incarnation>,
-        unready: &BTreeSet<GroupName>,
+        unready: (&BTreeSet<GroupName>, core::time::Duration),
     ) {
         let Some(incarnation) = incarnation else { return };
         self.beginning.forget_closed(self.permit());
@@ -120,7 +126,7 @@ impl MaintenanceHolder {
         now: Instant,
         incarnation: Incarnation,
         held: &HeldMaintenance,
-        unready: &BTreeSet<GroupName>,
+        (unready, delay): (&BTreeSet<GroupName>, core::time::Duration),
     ) {
         let Some(since) = self.returning else {
             failpoint::reach(Failpoint::MaintenanceOver);
@@ -133,7 +139,7 @@ impl MaintenanceHolder {
         }
         self.repeat_at = now.after(REPEAT);
         let waited = now.since(since);
-        let is_late = waited >= READY_WITHIN;
+        let is_late = waited >= READY_WITHIN + delay;
         let has_settled =
             held.is_upgrade || held.state != WorkState::Succeeded || waited >= EFFECT_WITHIN;
         let is_accepted = held.state == WorkState::Returned || unready.is_subset(&held.ill_in);

@@ -355,9 +355,14 @@ impl Agent {
         let awaits_log = self.log_wait != LogWait::Over;
         let at =
             Context { now, incarnation, awaits_log, round: self.round, library: &self.library };
-        let unready = self.controllers.iter().filter(|(_, controller)| !controller.is_restored(at));
+        let was_withdrawn = !self.maintenance.is_upgrade();
+        let unready = self
+            .controllers
+            .iter()
+            .filter(|(_, controller)| !controller.is_restored(at, was_withdrawn));
+        let delay = unready.clone().map(|(_, it)| it.time_to_return(at)).max().unwrap_or_default();
         let unready = unready.map(|(name, _)| name.clone()).collect();
-        self.maintenance.advance(now, incarnation, &unready);
+        self.maintenance.advance(now, incarnation, (&unready, delay));
         while let Some(output) = self.maintenance.poll_output() {
             let output = match output {
                 HolderOutput::Persist(permit) => {

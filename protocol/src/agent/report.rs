@@ -48,7 +48,9 @@ pub struct Report {
 impl Report {
     /// Removes what a mesh below the fifth level cannot carry.
     pub(super) fn lower_to_fourth(&mut self) {
-        self.services.values_mut().for_each(|it| it.visit = VisitReport::default());
+        self.services
+            .values_mut()
+            .for_each(|it| (it.visit, it.is_checked_as_whole) = (VisitReport::default(), false));
         self.sites.clear();
         self.remarks.clear();
         for reading in self.balancers.values_mut() {
@@ -134,6 +136,9 @@ pub struct ServiceReport {
     /// Facts from the visits of the service.
     #[serde(with = "Field::<5>")]
     pub visit: VisitReport,
+    /// Whether the only balancer that is known checks the whole server, and so could not tell two slots apart.
+    #[serde(with = "Field::<5>")]
+    pub is_checked_as_whole: bool,
 }
 
 /// Facts about the settings of a group on one server.
@@ -198,6 +203,7 @@ impl ServiceReport {
             foreign_port: None,
             notes: None,
             is_half_given_back: false,
+            is_checked_as_whole: false,
             has_hooks: false,
             files: FilesReport::default(),
             settings: SettingsReport::default(),

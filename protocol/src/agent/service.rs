@@ -106,6 +106,8 @@ pub enum ServiceEvent {
     Visited(u64, Tour),
     /// The process listens only on this address, which no other machine can reach. This comes before its first successful probe.
     ListensLocally(IpAddr),
+    /// Whether a balancer checks the health path of the whole server, and asks for no single slot.
+    CheckedAsWhole(bool),
 }
 
 /// Count of the established connections to a service.
@@ -115,6 +117,8 @@ pub struct Connections {
     pub open: u32,
     /// Age of the newest of them, if that one was opened during the drain.
     pub newest: Option<Duration>,
+    /// Age of the last request of a user that has arrived during the drain, on any connection.
+    pub last_request: Option<Duration>,
 }
 
 /// State of all workers of a service.
@@ -199,6 +203,7 @@ impl Process {
             | ServiceEvent::Workers(_)
             | ServiceEvent::Visited(..)
             | ServiceEvent::ListensLocally(_)
+            | ServiceEvent::CheckedAsWhole(_)
             | ServiceEvent::AssetsShared(..)
             | ServiceEvent::HookEnded(_) => {}
         }

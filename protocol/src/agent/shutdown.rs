@@ -171,6 +171,7 @@ mod tests {
             listen: None,
             timeout: 30 * SECOND,
             balancer_delay,
+            return_delay: None,
             on_timeout: Default::default(),
         };
         let mut drain = ShutdownDrain::new(&settings, has_agent_check);

@@ -95,13 +95,16 @@ pub fn weights<'a, K: Ord>(lanes: impl Iterator<Item = (K, &'a Lane)>) -> BTreeM
 
 /// Returns the servers that the list on the disk has while none is to get users, so that a balancer which starts without this node
 /// serves. These are the ones that had users last. If there are none, they are those with one slot: of two, one is idle.
+/// An only server begins in its first slot.
 pub fn last_resort(
     servers: &BTreeSet<ServerName>,
     last_used: &BTreeSet<ServerName>,
 ) -> BTreeSet<ServerName> {
     let is_sole =
         |it: &&ServerName| servers.iter().filter(|other| other.name == it.name).count() == 1;
+    let is_alone = servers.first().map(|it| &it.name) == servers.last().map(|it| &it.name);
     match servers & last_used {
+        known if known.is_empty() && is_alone => servers.first().cloned().into_iter().collect(),
         known if known.is_empty() => servers.iter().filter(is_sole).cloned().collect(),
         known => known,
     }

@@ -174,7 +174,7 @@ const PATH_BYTES_MAX: usize = 256;
 
 impl Probe {
     /// Returns the path of an HTTP probe, if it is the same on every node.
-    fn path(&self) -> Option<String> {
+    pub fn path(&self) -> Option<String> {
         let Self::Http(url) = self else { return None };
         let (_, path) = url.strip_prefix("http://")?.split_once('/')?;
         let fits = !path.contains("${") && path.len() < PATH_BYTES_MAX;
@@ -190,12 +190,15 @@ pub struct Drain {
     pub listen: Option<String>,
     /// Time that open connections have to end once the balancers have stopped sending. After that the service is stopped.
     pub timeout: Duration,
-    /// Time that the balancer may take to notice that the node drains or is back: its check interval times the number
+    /// Time that the balancer may take to notice that the node drains: its check interval times the number
     /// of checks it needs, plus a margin. Zero if there is no balancer.
     pub balancer_delay: Duration,
     /// Reaction to connections that are still open after `timeout`.
     #[serde(with = "Field::<3>")]
     pub on_timeout: OnTimeout,
+    /// Time that the balancer may take to notice that the node is back, if that differs.
+    #[serde(default, with = "Field::<5>")]
+    pub return_delay: Option<Duration>,
 }
 
 /// Reaction to connections that outlast `drain.timeout`.

@@ -298,7 +298,9 @@ impl Evidence {
             service.is_some_and(|it| it.condition.is_available()) && !fleet.is_in_maintenance(node);
         let refusal = is_ready.then(|| {
             let unread = || self.blindness(now, fleet, group, fleet.groups().get(group)?);
-            self.refusal(now, fleet, group, node).or_else(unread)
+            self.refusal(now, fleet, group, node)
+                .or_else(|| self.own_nginx_unread(now, fleet, group, node))
+                .or_else(unread)
         });
         let refusal = refusal.flatten();
         let reason = refusal.unwrap_or_else(|| self.complaint(now, fleet, group, node));

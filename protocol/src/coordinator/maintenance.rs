@@ -83,6 +83,11 @@ pub fn judge(
             let out = out.collect::<Vec<_>>().join("; ");
             return Err(format!("{limit} of {name} may be out of service at once, and {out}"));
         }
+        if let Some(zone) =
+            fleet.emptied_zone((group, false), (&fleet.disrupted(name, group), &unavailable), node)
+        {
+            return Err(fleet.last_in_zone(node, name, zone));
+        }
         grant.unavailable.insert(name.clone(), unavailable);
     }
     let is_away = |node: &NodeId| {

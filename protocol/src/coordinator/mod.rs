@@ -348,7 +348,7 @@ impl Coordinator {
             .permits()
             .values()
             .flat_map(|it| groups_of(fleet, it).map(|name| (it.node, name, Some(it.id))));
-        let watched = fleet.groups().iter().filter(|(_, group)| !group.watchers.is_empty());
+        let watched = fleet.groups().iter().filter(|(_, group)| group.is_watched());
         let members = watched.flat_map(|(name, group)| {
             group.members.iter().map(move |(node, it)| (*node, name, it.ports))
         });

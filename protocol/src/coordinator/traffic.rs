@@ -38,9 +38,10 @@ impl Evidence {
         (name, node): (&GroupName, NodeId),
         left_out: &BTreeSet<NodeId>,
     ) -> Option<TrafficUpdate> {
-        let watchers = fleet.groups().get(name)?.watchers.difference(left_out);
+        let watchers =
+            fleet.groups().get(name)?.watchers_of(node).filter(|it| !left_out.contains(it));
         watchers.clone().next()?;
-        let readings = watchers.map(|it| self.fresh(now, fleet, *it)?.balancers.get(name));
+        let readings = watchers.map(|it| self.fresh(now, fleet, it)?.balancers.get(name));
         let count = |slot| {
             let (server, mut counters) =
                 (server_name(fleet, name, node, slot)?, ServerCounters::default());
@@ -91,9 +92,11 @@ impl Evidence {
         }
     }
 
-    /// Whether every balancer is seen to send nothing to `node`.
+    /// Whether every balancer is seen to send nothing to `node`. The own nginx of a silent server counts as gone with it.
     pub fn is_cut_off(&self, now: Instant, fleet: &Fleet, name: &GroupName, node: NodeId) -> bool {
+        let has_own = fleet.groups().get(name).is_some_and(|it| it.behind().is_some());
         self.traffic(now, fleet, name, node).is_some_and(TrafficUpdate::is_cut_off)
+            || has_own && self.fresh(now, fleet, node).is_none()
     }
 
     /// Whether a person has set `node` to maintenance in a balancer. No release changes that.
@@ -101,7 +104,7 @@ impl Evidence {
         let Some(called) = server_name(fleet, name, node, self.active_slot(name, node)) else {
             return false;
         };
-        self.readings(now, fleet, name).any(|(_, servers)| {
+        self.readings_on(now, fleet, name, node).any(|(_, servers)| {
             servers.get(&called).is_some_and(|it| it.state.starts_with("MAINT"))
         })
     }
@@ -115,10 +118,12 @@ impl Evidence {
         node: NodeId,
     ) -> Option<String> {
         let called = &server_name(fleet, name, node, self.active_slot(name, node))?;
-        self.readings(now, fleet, name).find_map(|(lb, servers)| match servers.get(called) {
-            Some(server) if server.sends => None,
-            Some(server) => Some(format!("{lb}'s balancer has {called} in {}", server.state)),
-            None => Some(format!("{lb}'s balancer has no server {called}")),
+        self.readings_on(now, fleet, name, node).find_map(|(lb, servers)| {
+            match servers.get(called) {
+                Some(server) if server.sends => None,
+                Some(server) => Some(format!("{lb}'s balancer has {called} in {}", server.state)),
+                None => Some(format!("{lb}'s balancer has no server {called}")),
+            }
         })
     }
 
@@ -130,6 +135,12 @@ impl Evidence {
         name: &GroupName,
         node: NodeId,
     ) -> Option<String> {
+        if let Some(why) = self
+            .own_nginx_unread(now, fleet, name, node)
+            .filter(|_| !self.passed_over(now, fleet, name).contains(&node))
+        {
+            return Some(why);
+        }
         let ports = ports(fleet, name, node);
         let apply = |lb| {
             format!(
@@ -141,7 +152,7 @@ impl Evidence {
             .is_some_and(|it| !it.balancers.is_empty() && it.layout.second_port.is_some());
         ports.balanced().find_map(|slot| {
             let called = server_name(fleet, name, node, slot)?;
-            self.readings(now, fleet, name).find_map(|(lb, servers)| match servers.get(&called) {
+            self.readings_on(now, fleet, name, node).find_map(|(lb, servers)| match servers.get(&called) {
                 None if is_defined && slot == Slot::Second => Some(format!(
                     "{lb}'s balancer does not have {called} yet. Its node adds a new second port within seconds; if not, on {lb}: baton doctor"
                 )),
@@ -172,13 +183,26 @@ impl Evidence {
         let slot = self.active_slot(name, node).other();
         let called = server_name(fleet, name, node, slot)?;
         let (lb, server) = self
-            .readings(now, fleet, name)
+            .readings_on(now, fleet, name, node)
             .find_map(|(lb, it)| Some((lb, it.get(&called).filter(|it| it.fails_check)?)))?;
         let port = ports(fleet, name, node).of(slot).unwrap_or_default();
         Some(format!(
             "the health check of {lb}'s balancer fails on {called}{}: open its port {port} to {lb}",
             server.at()
         ))
+    }
+
+    /// Like [`Self::readings`], for the balancers that have to send to `node`.
+    pub(super) fn readings_on<'a>(
+        &'a self,
+        now: Instant,
+        fleet: &'a Fleet,
+        name: &'a GroupName,
+        node: NodeId,
+    ) -> impl Iterator<Item = (&'a NodeName, &'a BTreeMap<ServerName, Server>)> {
+        let watchers =
+            fleet.groups().get(name).into_iter().flat_map(move |it| it.watchers_of(node));
+        watchers.filter_map(move |watcher| self.reading(now, fleet, name, watcher))
     }
 
     /// Returns the servers in each freshly read balancer of a group, with the name of the node that reads it.
@@ -189,11 +213,19 @@ impl Evidence {
         name: &'a GroupName,
     ) -> impl Iterator<Item = (&'a NodeName, &'a BTreeMap<ServerName, Server>)> {
         let watchers = fleet.groups().get(name).into_iter().flat_map(|group| &group.watchers);
-        watchers.filter_map(move |watcher| {
-            let reading = self.fresh(now, fleet, *watcher)?.balancers.get(name)?;
-            let BalancerStatus::Seen(servers) = &reading.status else { return None };
-            Some((&fleet.members().get(watcher)?.name, servers))
-        })
+        watchers.filter_map(move |watcher| self.reading(now, fleet, name, *watcher))
+    }
+
+    pub(super) fn reading<'a>(
+        &'a self,
+        now: Instant,
+        fleet: &'a Fleet,
+        name: &GroupName,
+        watcher: NodeId,
+    ) -> Option<(&'a NodeName, &'a BTreeMap<ServerName, Server>)> {
+        let reading = self.fresh(now, fleet, watcher)?.balancers.get(name)?;
+        let BalancerStatus::Seen(servers) = &reading.status else { return None };
+        Some((&fleet.members().get(&watcher)?.name, servers))
     }
 }
 

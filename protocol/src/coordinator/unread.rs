@@ -18,18 +18,35 @@ use crate::time::Instant;
 const PASSED_OVER_AFTER: Duration = Duration::from_secs(10);
 
 impl Evidence {
-    /// Returns the watchers without a fresh reading.
+    /// Returns the watchers of shared balancers without a fresh reading.
     pub fn unread(
         &self,
         now: Instant,
         fleet: &Fleet,
         (name, group): (&GroupName, &Group),
     ) -> BTreeSet<NodeId> {
-        let is_unread = |node: &NodeId| {
-            let reading = self.fresh(now, fleet, *node).and_then(|it| it.balancers.get(name));
-            !reading.is_some_and(|it| matches!(it.status, BalancerStatus::Seen(_)))
-        };
-        group.watchers.iter().copied().filter(is_unread).collect()
+        group.shared_watchers().filter(|it| self.reading(now, fleet, name, *it).is_none()).collect()
+    }
+
+    /// Says why the own nginx of a living server cannot be read. That makes this server unavailable, and holds up no other.
+    pub fn own_nginx_unread(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Option<String> {
+        let group = fleet.groups().get(name)?;
+        let behind = group.behind().filter(|_| self.reading(now, fleet, name, node).is_none())?;
+        self.fresh(now, fleet, node)?;
+        Some(match group.watchers.contains(&node) {
+            true => self.why_unread(now, fleet, name, node),
+            false => format!(
+                "{} has no nginx for {name} yet. To set it up: baton group create {name} --behind {}",
+                fleet.called(node),
+                behind.in_words()
+            ),
+        })
     }
 
     /// Returns the watchers without which the rollout under way goes on.
@@ -44,6 +61,12 @@ impl Evidence {
             return BTreeSet::new();
         };
         let mut unread = self.unread(now, fleet, (name, group));
+        unread.extend(
+            group
+                .watchers
+                .iter()
+                .filter(|it| self.own_nginx_unread(now, fleet, name, **it).is_some()),
+        );
         unread.retain(|node| {
             self.last_read(*node, name).is_some_and(|at| now.since(at) >= PASSED_OVER_AFTER)
         });
@@ -71,7 +94,7 @@ impl Evidence {
     ) -> Option<TrafficUpdate> {
         let passed_over = self.passed_over(now, fleet, name);
         let update = self.traffic_without(now, fleet, (name, node), &passed_over);
-        if passed_over.is_empty() {
+        if !fleet.groups().get(name)?.watchers_of(node).any(|it| passed_over.contains(&it)) {
             return update;
         }
         let doubt = |traffic| {

@@ -143,6 +143,7 @@ impl Evidence {
         let slots = group
             .members
             .iter()
+            .filter(move |(node, _)| group.behind().is_none() || **node == watcher)
             .flat_map(|(node, it)| it.ports.balanced().map(|slot| (*node, it.ports, slot)));
         slots.filter_map(move |(node, ports, slot)| {
             let BalancerStatus::Seen(servers) = &reading?.status else { return None };

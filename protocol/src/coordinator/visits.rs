@@ -75,7 +75,7 @@ impl Evidence {
         let (slot, condition) =
             next.map_or((service.slot, &service.condition), |it| (service.slot.other(), it));
         let called = server_name(fleet, name, node, slot).filter(|_| is_ready(condition))?;
-        self.readings(now, fleet, name).find_map(|(balancer, servers)| {
+        self.readings_on(now, fleet, name, node).find_map(|(balancer, servers)| {
             let fails = |it: &&Server| it.fails_check && !it.state.starts_with("MAINT");
             Some((balancer, servers.get(&called).filter(fails)?))
         })

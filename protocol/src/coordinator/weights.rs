@@ -56,7 +56,7 @@ impl Evidence {
     ) -> Option<String> {
         let called = &server_name(fleet, name, node, self.active_slot(name, node))?;
         let is_right = |it: &Server| it.sends && it.weighting == Weighting::Exact(weight);
-        let mut readings = self.readings(now, fleet, name);
+        let mut readings = self.readings_on(now, fleet, name, node);
         let (lb, _) = readings.find(|(_, servers)| !servers.get(called).is_some_and(is_right))?;
         Some(format!(
             "{lb}'s balancer does not send to the canary {called} with the weight {weight}. To find the cause, on {lb}: \

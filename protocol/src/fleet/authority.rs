@@ -110,9 +110,15 @@ impl Command {
 
 impl Member {
     /// Checks that the member may take part in the group that its command names.
-    fn check_rights(&self, command: &Command) -> Result<(), Refusal> {
+    fn check_rights(&self, fleet: &Fleet, command: &Command) -> Result<(), Refusal> {
         let (group, scope, option) = match command {
             Command::JoinGroup { group, .. } => (group, &self.rights.groups, "group"),
+            // Such an nginx speaks only for its own server.
+            Command::WatchBalancer { group, on: true, .. }
+                if fleet.groups.get(group).is_some_and(|it| it.behind().is_some()) =>
+            {
+                (group, &self.rights.groups, "group")
+            }
             Command::WatchBalancer { group, on: true, .. } => {
                 (group, &self.rights.balancers, "balancer")
             }
@@ -143,7 +149,7 @@ impl Fleet {
     ) -> Result<(), Refusal> {
         let member = self.members.get(&by).ok_or(Refusal::NotMember)?;
         match command.authority(by) {
-            Authority::Member => member.check_rights(command),
+            Authority::Member => member.check_rights(self, command),
             Authority::Voter if self.votes(by) => Ok(()),
             Authority::Voter => Err(Refusal::NotVoter),
             _ if mutant::active(Mutant::OrderByAnybody) => Ok(()),

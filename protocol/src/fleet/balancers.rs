@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::behind::Behind;
 use crate::domain::Domain;
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
@@ -133,6 +134,26 @@ impl Group {
         named.map_or(&[], |it| &it.names)
     }
 
+    /// Returns the outer balancer, if each server of the group has its own nginx.
+    pub fn behind(&self) -> Option<&Behind> {
+        self.settings.definition.as_ref()?.behind.as_ref()
+    }
+
+    /// Returns the watchers whose balancers serve the whole group. An nginx that serves only its own server counts as that server.
+    pub fn shared_watchers(&self) -> impl Iterator<Item = NodeId> + Clone {
+        self.watchers.iter().copied().filter(|_| self.behind().is_none())
+    }
+
+    /// Returns the nodes whose balancers have to send to `node`.
+    pub fn watchers_of(&self, node: NodeId) -> impl Iterator<Item = NodeId> + Clone {
+        self.shared_watchers().chain(self.behind().map(|_| node))
+    }
+
+    /// Returns whether the users of the group come through balancers that nodes read.
+    pub fn is_watched(&self) -> bool {
+        !self.watchers.is_empty() || self.behind().is_some()
+    }
+
     /// Returns whether an order has named `node` as a balancer of the group.
     pub fn names_balancer(&self, node: NodeId) -> bool {
         self.settings.definition.as_ref().is_some_and(|it| it.balancers.contains(&node))
@@ -162,7 +183,7 @@ impl Fleet {
     fn turn_off(&mut self, node: NodeId) -> Result<Vec<Event>, Refusal> {
         let mut events = Vec::new();
         for (name, group) in &mut self.groups {
-            if group.watchers.remove(&node) {
+            if group.behind().is_none() && group.watchers.remove(&node) {
                 group.balancers.off.insert(node);
                 group.generation = group.generation.next();
                 events.push(Event::GroupChanged(name.clone()));
@@ -323,6 +344,25 @@ mod tests {
             Vec::from_iter(commands.iter().map(|(name, it)| (*name, crate::codec::encode(it))));
         mesh.ok(3, report(Some(Urgency::Ending), "no"));
         mesh.ok(1, off(3));
+        let behind = Some(Behind { networks: ["10.0.0.0/24".parse().unwrap()].into(), port: 80 });
+        values.push((
+            "behind",
+            crate::codec::encode(&Definition { behind, ..Definition::default() }),
+        ));
+        let zones = Some(crate::fleet::zones::Zones::OneByOne);
+        values.push((
+            "zones",
+            crate::codec::encode(&crate::fleet::policy::PolicyChange {
+                zones,
+                ..Default::default()
+            }),
+        ));
+        let moved = Command::Describe {
+            addresses: Vec::new(),
+            incarnation: Incarnation(1),
+            zone: Some("a".parse().ok()),
+        };
+        values.push(("zone", crate::codec::encode(&moved)));
         values.push(("balancers", crate::codec::encode(&group(&mesh).balancers)));
         values.push(("unread", crate::codec::encode(&crate::agent::balancer::Traffic::Unread(()))));
         crate::golden::holds("balancers.txt", include_str!("../../golden/balancers.txt"), &values);

@@ -27,6 +27,13 @@ impl Weight {
         let rounded = (100 * share * others + divisor / 2) / divisor;
         Self(u8::try_from(rounded).unwrap_or(u8::MAX).clamp(1, Self::FULL.0 - 1))
     }
+
+    /// Returns the weights of the new and the old instance on each of `canaries` servers, if all `servers` get equally many users.
+    fn within_server(share: u8, canaries: usize, servers: usize) -> (Self, Option<Self>) {
+        let rounded = (usize::from(share) * servers + canaries / 2) / canaries.max(1);
+        let new = u8::try_from(rounded).unwrap_or(u8::MAX).clamp(1, Self::FULL.0);
+        (Self(new), Some(Self(Self::FULL.0 - new)).filter(|it| it.0 > 0))
+    }
 }
 
 impl Default for Weight {
@@ -52,6 +59,8 @@ pub struct CanaryStage {
     pub share: u8,
     /// Weight of each canary.
     pub weight: Weight,
+    /// Weight with which the stable release stays in use beside each canary, if no balancer of baton can choose among the servers.
+    pub rest: Option<Weight>,
 }
 
 impl CanaryStage {
@@ -83,8 +92,11 @@ impl Group {
         let returns_to = Some(last.release).filter(|release| !is_unproven(release));
         // Servers that are still to come count already, so that the share grows to its value and never exceeds it.
         let canaries = updated.count().max(self.quota(rollout.stage));
-        let weight = Weight::for_share(share, canaries, self.counted().count() - canaries);
-        Some(CanaryStage { stable, returns_to, share, weight })
+        let (weight, rest) = match self.behind() {
+            Some(_) => Weight::within_server(share, canaries, self.counted().count()),
+            None => (Weight::for_share(share, canaries, self.counted().count() - canaries), None),
+        };
+        Some(CanaryStage { stable, returns_to, share, weight, rest })
     }
 
     /// Returns the canary stage of the rollout under way, unless the group goes back.

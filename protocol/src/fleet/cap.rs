@@ -200,7 +200,7 @@ impl Fleet {
     /// themselves, so only one of them may be away for maintenance at once.
     pub fn other_watchers(&self, node: NodeId) -> BTreeSet<NodeId> {
         let watched = self.groups.values().filter(|group| group.watchers.contains(&node));
-        watched.flat_map(|group| &group.watchers).copied().filter(|it| *it != node).collect()
+        watched.flat_map(Group::shared_watchers).filter(|it| *it != node).collect()
     }
 
     /// Checks whether another reader of the same balancers is in maintenance.
@@ -241,6 +241,12 @@ impl Fleet {
             }
             if !allowance.admits(kind, (&disrupted, &out), node) {
                 return Err(Refusal::CapUsedUp { group: name.clone(), limit: allowance.limit() });
+            }
+            if let Some(unavailable) = unavailable.get(name).filter(|_| kind == PermitKind::Restart)
+                && let Some(zone) =
+                    self.emptied_zone((group, purpose.is_some()), (&disrupted, unavailable), node)
+            {
+                return Err(Refusal::Order(self.last_in_zone(node, name, zone)));
             }
         }
         Ok(())

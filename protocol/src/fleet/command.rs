@@ -52,12 +52,15 @@ pub enum Command {
     },
     /// Admits a node as a member. Refused if the token is used up, or expired at the time in the log.
     Admit(Candidate),
-    /// Updates the addresses of the member that asks.
+    /// Updates the addresses and the zone of the member that asks.
     Describe {
         /// Addresses for other nodes.
         addresses: Vec<Address>,
         /// Incarnation of the member. An earlier one may have had other addresses.
         incarnation: Incarnation,
+        /// Zone of the member, if that has changed.
+        #[serde(with = "Field::<5>")]
+        zone: Option<Option<ZoneName>>,
     },
     /// Announces that a member's daemon has started again. The incarnation must be higher than the last one.
     Live {

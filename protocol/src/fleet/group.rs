@@ -21,6 +21,7 @@ use crate::fleet::policy::{Policy, PolicyChange, Strategy};
 use crate::fleet::release::Release;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
 use crate::fleet::settings::Settings;
+use crate::fleet::zones::Zones;
 use crate::id::{Generation, GroupName, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
 use crate::level::Level;
 use crate::limits::{GROUPS_MAX, REASON_BYTES_MAX, WATCHERS_MAX};
@@ -151,6 +152,12 @@ impl fmt::Display for Standing {
 }
 
 impl Group {
+    /// Returns a new group with the defaults of a level.
+    fn begun_at(level: Level) -> Self {
+        let zones = if level >= Level::FIFTH { Zones::Keep } else { Zones::Ignore };
+        Self { policy: Policy { zones, ..Policy::default() }, ..Self::new() }
+    }
+
     fn new() -> Self {
         Self {
             policy: Policy::default(),
@@ -313,10 +320,10 @@ impl Fleet {
         name: &GroupName,
         change: &PolicyChange,
     ) -> Result<Vec<Event>, Refusal> {
-        let before = self.groups.get(name).map_or_else(Policy::default, |it| it.policy.clone());
+        let group = self.groups.get(name).cloned().unwrap_or_else(|| Group::begun_at(self.level));
+        let before = group.policy.clone();
         let policy = change.applied_to(&before);
         check_policy(&policy)?;
-        let group = self.groups.get(name).cloned().unwrap_or_else(Group::new);
         let mut group = Group { policy, generation: group.generation.next(), ..group };
         if let Some(service) =
             change.service.as_ref().filter(|it| group.service.as_ref() != Some(it))
@@ -403,7 +410,8 @@ impl Fleet {
     ) -> Result<Vec<Event>, Refusal> {
         let called = self.members.get(&node).map(|it| it.name.clone());
         let group = self.group_mut(name)?;
-        if on && group.watchers.len() >= WATCHERS_MAX && !group.watchers.contains(&node) {
+        if on && group.shared_watchers().count() >= WATCHERS_MAX && !group.watchers.contains(&node)
+        {
             let text = format!("at most {WATCHERS_MAX} servers may read the balancers of {name}");
             return Err(Refusal::Limit(text));
         }
@@ -484,7 +492,7 @@ impl Fleet {
         if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(name) {
             return Err(Refusal::Limit(format!("a mesh has at most {GROUPS_MAX} groups")));
         }
-        Ok(self.groups.entry(name.clone()).or_insert_with(Group::new))
+        Ok(self.groups.entry(name.clone()).or_insert_with(|| Group::begun_at(self.level)))
     }
 }
 

@@ -17,7 +17,7 @@
 //! * [`maintenance`]: work of people on whole servers; [`task`]: commands that run once for each release; [`job`]: those
 //!   that run at set times
 //! * [`level`]: formats and rules that the mesh uses; `inheritance`: the state that a new log begins with
-//! * [`cap`]: members out of service in each protected set; `takeover`: return after the majority of the voters was lost
+//! * [`cap`]: members out of service in each protected set; [`zones`]: in each zone; `takeover`: return after the majority of the voters was lost
 
 pub mod absence;
 mod advice;
@@ -58,6 +58,7 @@ pub mod task;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod way_back;
+pub mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -239,9 +240,13 @@ impl Fleet {
             Command::Settings(command) => self.apply_settings(index, verified, command),
             Command::Balancers(command) => self.apply_balancers((index, verified.at), by, command),
             Command::Admit(candidate) => self.admit(candidate, verified.at),
-            Command::Describe { addresses, incarnation } => {
+            Command::Describe { addresses, incarnation, zone } => {
                 self.check_incarnation(by, *incarnation)?;
-                self.describe(by, addresses)
+                let events = self.describe(by, addresses)?;
+                if let Some(zone) = zone {
+                    self.member_mut(by)?.zone.clone_from(zone);
+                }
+                Ok(events)
             }
             Command::Live { incarnation } => self.live(by, *incarnation),
             Command::AllotVoter { node } => self.allot_voter(index, *node),

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::Field;
 use crate::fleet::absence::AbsentAfter;
 use crate::fleet::freeze::{FreezeWindow, TimeZone};
+use crate::fleet::zones::Zones;
 use crate::id::{GateName, ServiceName};
 use crate::readable;
 
@@ -51,6 +52,9 @@ pub struct Policy {
     /// Silence after which a server that gets no users leaves the count.
     #[serde(with = "Field::<4>")]
     pub absent_after: AbsentAfter,
+    /// Regard for the zones of the servers.
+    #[serde(with = "Field::<5>")]
+    pub zones: Zones,
 }
 
 /// Way in which a new release reaches the users.
@@ -94,6 +98,7 @@ impl Default for Policy {
             error_guard_off: false,
             watch: Duration::ZERO,
             absent_after: AbsentAfter::default(),
+            zones: Zones::default(),
         }
     }
 }
@@ -156,6 +161,10 @@ pub struct PolicyChange {
     #[serde(with = "Field::<4>")]
     #[schemars(with = "Option<u64>")]
     pub absent_after_ms: Option<u64>,
+    /// Regard for the zones of the servers.
+    #[serde(with = "Field::<5>")]
+    #[schemars(with = "Option<Zones>")]
+    pub zones: Option<Zones>,
 }
 
 impl PolicyChange {
@@ -184,6 +193,7 @@ impl PolicyChange {
             absent_after: self
                 .absent_after_ms
                 .map_or(before.absent_after, AbsentAfter::from_millis),
+            zones: self.zones.unwrap_or(before.zones),
         }
     }
 }

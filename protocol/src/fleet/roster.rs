@@ -244,7 +244,7 @@ impl Fleet {
         let member = self.members.get(&node).or_else(|| self.removed.get(&node));
         let called = member.map(|it| it.name.clone()).filter(|_| self.level >= Level::FIFTH);
         for (name, group) in &mut self.groups {
-            let was_balancer = group.watchers.contains(&node)
+            let was_balancer = group.shared_watchers().any(|it| it == node)
                 || group.balancers.off.contains(&node)
                 || group.names_balancer(node);
             group.balancers.part_with(node, called.clone().filter(|_| was_balancer));

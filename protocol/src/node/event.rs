@@ -218,6 +218,8 @@ pub enum Operation {
         builder: Option<Builder<NodeName>>,
         /// Domains in place of the present ones.
         domains: Option<Domains>,
+        /// Outer balancer in place of the present one.
+        behind: Option<crate::behind::Behind>,
         /// Person who gives the order.
         person: String,
     },

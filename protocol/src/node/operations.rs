@@ -78,6 +78,7 @@ impl Node {
                 balancers,
                 builder,
                 domains,
+                behind,
                 person,
             } => {
                 let ids = |names: &[NodeName]| {
@@ -89,7 +90,7 @@ impl Node {
                     None => None,
                 };
                 let (servers, balancers) = (ids(&servers)?, ids(&balancers)?);
-                let added = Definition { layout, servers, balancers, builder, domains };
+                let added = Definition { layout, servers, balancers, builder, domains, behind };
                 Command::Settings(SettingsCommand::Define(DefinitionOrder { group, added, person }))
             }
             Operation::BalancerOff { node, person } => {

@@ -53,7 +53,9 @@ impl Node {
             let name = member.name.clone();
             self.outputs.push_back(Output::Note(Note::Member { name }));
         }
-        if member.addresses != self.config.addresses {
+        let zone = Some(self.config.zone.clone())
+            .filter(|it| *it != member.zone && self.fleet().level() >= crate::level::Level::FIFTH);
+        if member.addresses != self.config.addresses || zone.is_some() {
             self.note_own_addresses(now);
         }
         if member.incarnation < self.incarnation {
@@ -66,7 +68,7 @@ impl Node {
         }
         if member.addresses != self.config.addresses {
             let (addresses, incarnation) = (self.config.addresses.clone(), self.incarnation);
-            self.propose(now, Command::Describe { addresses, incarnation });
+            self.propose(now, Command::Describe { addresses, incarnation, zone });
         }
         self.join_groups(now);
         self.report_unconfigured(now);

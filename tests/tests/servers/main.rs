@@ -8,6 +8,7 @@ mod applications;
 mod bad_days;
 mod balancers;
 mod churn;
+mod cloud;
 mod containers;
 mod domains;
 mod first_steps;

@@ -5,15 +5,19 @@ use std::collections::BTreeMap;
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::ByPerson;
-use baton_api::settings::{DefinitionRequest, SettingsRequest};
+use baton_api::settings::{DefinitionRequest, SettingsRequest, SettingsView};
+use baton_api::view::GroupView;
 use baton_node::preparation::Request;
-use baton_protocol::fleet::settings::definition::{Builder, GroupKind, Layout};
+use baton_node::preparation::behind::Outer;
+use baton_protocol::behind::Behind;
+use baton_protocol::fleet::settings::definition::{Builder, Definition, GroupKind, Layout};
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::level::Level;
 use serde_json::json;
 
 use super::builder;
 use crate::balancers;
+use crate::behind_options::{BehindOptions, next_step};
 use crate::context::Shared;
 use crate::domain_options::{DomainOptions, Merge};
 use crate::laptop::relay::Relay;
@@ -26,12 +30,14 @@ use crate::value::parse_item;
 
 /// Define a group for all its servers at once. Repeat the command to add to it.
 ///
-/// A plain process needs nothing on its servers. For any other --kind, and for the balancers of a --domain, the command logs in to them,
+/// A plain process needs nothing on its servers. For any other --kind, for --behind, and for the balancers of a --domain, the command logs in to them,
 /// shows what it will install and write, and asks once. A value in a server's node.toml overrides that of the group.
 ///
 /// Examples:
 ///
 ///   baton group create web --servers web1,web2 --port 8000 --balancer lb1 --domain shop.example
+///
+///   baton group create web --servers web1,web2 --port 8000 --behind 10.0.0.0/24
 ///
 ///   baton group create wiki --kind php --servers web1,web2 --port 8001 --persist data --balancer lb1
 #[derive(Debug, clap::Args)]
@@ -52,6 +58,8 @@ pub struct Arguments {
     builder: Option<String>,
     #[command(flatten)]
     site: DomainOptions,
+    #[command(flatten)]
+    outer: BehindOptions,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -84,6 +92,24 @@ fn parse_var(text: &str) -> Result<(String, String), String> {
 }
 
 impl Options {
+    /// Refuses a first `--second-port` behind a balancer that would send users to the idle slot.
+    pub async fn check_second_port(
+        &self,
+        shared: &Shared,
+        group: &GroupName,
+    ) -> Result<(), Failed> {
+        let is_harmful =
+            |it: GroupView| it.settings.second_port.is_none() && it.front.checks_whole_servers;
+        match self.second_port.is_some() && view_of(shared, group).await.is_ok_and(is_harmful) {
+            true => Err(Failed::refused(format!(
+                "the balancer of {group} checks whole servers, as Caddy does, and would send users to the idle slot. For two slots, let each server \
+                 have its own nginx: baton group create {group} --behind ADDRESS_OF_THE_BALANCER. If it can check another path for each port, let it ask \
+                 for /{group}:2 first"
+            ))),
+            false => Ok(()),
+        }
+    }
+
     /// Returns whether anything but `vars` is given.
     pub fn has_layout(&self) -> bool {
         self.port.is_some()
@@ -113,6 +139,38 @@ impl Options {
 }
 
 impl Arguments {
+    /// Returns the outer balancer that the group is to have, and gives the group a second port for it.
+    fn behind(&mut self, before: &SettingsView) -> Result<Option<Behind>, Failed> {
+        let Some(behind) = self.outer.applied_to(before.behind.as_ref())? else {
+            return match before.behind {
+                Some(_) => Err(Failed::refused(
+                    "a group keeps its own nginx. For another kind of balancer, create another group",
+                )),
+                None => Ok(None),
+            };
+        };
+        let port = self.options.port.or(before.port);
+        if before.second_port.is_none() && self.options.second_port.is_none() {
+            self.options.second_port = port.and_then(|it| it.checked_add(1));
+        }
+        let layout = Layout {
+            port,
+            second_port: self.options.second_port.or(before.second_port),
+            kind: self.kind.or(before.kind),
+            ..Layout::default()
+        };
+        let domains = self.site.applied_to(&before.domains, Merge::Add)?;
+        if !self.balancers.is_empty() || !before.balancers.is_empty() {
+            return Err(Failed::refused(
+                "a group has either --balancer, which baton steers, or --behind",
+            ));
+        }
+        let definition =
+            Definition { layout, domains, behind: Some(behind), ..Definition::default() };
+        definition.check_behind().map_err(Failed::refused)?;
+        Ok(definition.behind)
+    }
+
     /// Refuses a balancer for a group that it could send nothing to.
     fn check_balancers(&self, exists: bool) -> Result<(), Failed> {
         match self.balancers.is_empty()
@@ -132,10 +190,20 @@ impl Arguments {
 async fn prepare(
     shared: &Shared,
     mesh: &Mesh,
-    arguments: &Arguments,
+    arguments: &mut Arguments,
 ) -> Result<Option<String>, Failed> {
-    let (group, status) = (&arguments.group, mesh.status().await?);
-    let before = status.group(group).map(|it| it.settings.clone()).unwrap_or_default();
+    let status = mesh.status().await?;
+    let before = status.group(&arguments.group).map(|it| it.settings.clone()).unwrap_or_default();
+    let (behind, group) = (arguments.behind(&before)?, &arguments.group);
+    if let Some(watcher) = status
+        .group(group)
+        .and_then(|it| it.watchers.first())
+        .filter(|_| behind.is_some() && before.behind.is_none())
+    {
+        return Err(Failed::refused(format!(
+            "{group} has its balancer on {watcher}, and needs no --behind"
+        )));
+    }
     arguments.check_balancers(status.group(group).is_some())?;
     let fronted = arguments
         .site
@@ -144,7 +212,7 @@ async fn prepare(
     let (front, balancers) = fronted.unzip();
     let balancers = balancers.unwrap_or_default();
     let (kind, host) = (arguments.kind.or(before.kind), arguments.builder.as_deref());
-    if kind.is_none() && host.is_none() && front.is_none() {
+    if kind.is_none() && host.is_none() && front.is_none() && behind.is_none() {
         return Ok(None);
     }
     let serves = |name: &String| {
@@ -160,7 +228,13 @@ async fn prepare(
     }
     // The mesh would refuse these, but only after the servers have been changed.
     if status.level.is_none_or(|it| Level(it.mesh) < Level::FIFTH) {
-        let option = if kind.is_some() { "--kind" } else { "--builder" };
+        let option = if kind.is_some() {
+            "--kind"
+        } else if behind.is_some() {
+            "--behind"
+        } else {
+            "--builder"
+        };
         return Err(Failed::refused(format!(
             "{option} needs level 5 of the mesh: baton level raise"
         )));
@@ -182,10 +256,12 @@ async fn prepare(
         )));
     }
     let mut names = arguments.servers.clone();
-    names.extend(present.into_iter().filter(|_| arguments.kind.is_some()));
+    names.extend(
+        present.into_iter().filter(|_| arguments.kind.is_some() || arguments.outer.are_given()),
+    );
     names.sort();
     names.dedup();
-    names.retain(|_| kind.is_some());
+    names.retain(|_| kind.is_some() || behind.is_some());
     let mut servers = preparation::members(shared, mesh, group, &names).await?;
     let host = host.or(before.builder.as_deref().filter(|_| arguments.kind.is_some()));
     let builder = match host.filter(|it| *it != builder::NONE) {
@@ -199,8 +275,11 @@ async fn prepare(
     let names_of = |all: &[Server]| Vec::from_iter(all.iter().map(|it| it.name.clone()));
     let (of_kind, of_front) = (names_of(&servers), names_of(&balancers));
     servers.extend(balancers.into_iter().filter(|it| !of_kind.contains(&it.name)));
+    let groups = Some(status.groups.iter().filter_map(|it| it.name.parse().ok()).collect());
+    let outer = behind.is_some().then_some(Outer { behind, groups });
     let request = |server: &Server| Request {
         port,
+        outer: outer.clone().filter(|_| names.iter().any(|it| it.as_str() == server.name)),
         kind: kind.filter(|_| of_kind.contains(&server.name)),
         only_builds: name.as_ref() == Some(&server.name),
         front: front.clone().filter(|_| of_front.contains(&server.name)),
@@ -218,7 +297,7 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
     arguments.balancers.retain(|it| it.as_str() != builder::NONE);
     let mesh = Mesh::of(shared)?;
     let name = match arguments.consent.prepares() {
-        true => prepare(shared, &mesh, &arguments).await?,
+        true => prepare(shared, &mesh, &mut arguments).await?,
         false => None,
     };
     let builder = name.or_else(|| arguments.builder.clone());
@@ -227,7 +306,11 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
     }
     let before = view_of(shared, &arguments.group).await.ok().map(|it| it.settings);
     arguments.check_balancers(before.is_some())?;
-    let Arguments { group, servers, balancers, kind, site, options, .. } = arguments;
+    let behind = arguments.behind(&before.clone().unwrap_or_default())?;
+    if behind.is_none() && arguments.balancers.is_empty() {
+        arguments.options.check_second_port(shared, &arguments.group).await?;
+    }
+    let Arguments { group, servers, balancers, kind, site, outer, options, .. } = arguments;
     let builder = match builder.as_deref() {
         Some(builder::NONE) => Some(Builder::Any),
         Some(name) => Some(Builder::Server(name.parse().map_err(Failed::refused)?)),
@@ -242,12 +325,13 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
         balancers: balancers.clone(),
         builder: builder.clone(),
         kind,
+        behind: behind.clone().filter(|_| outer.are_given()),
         domains: site.applied_to(&before.clone().unwrap_or_default().domains, Merge::Add)?,
         ..options.definition()
     };
     client.define_group(&group, &request).await?;
-    if before.is_some() && !options.persist.is_empty() {
-        // Servers that are in the group already start again, and only then know the new paths.
+    if before.is_some() && (!options.persist.is_empty() || outer.are_given()) {
+        // Servers that are in the group already start again, and only then know the new paths and ports.
         tokio::time::sleep(super::RELOADED_AFTER).await;
     }
     await_joined(shared, &group, &servers).await?;
@@ -262,7 +346,7 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
         client.change_settings(&group, &request).await?;
     }
     let mut lines = Vec::new();
-    if !balancers.is_empty() || site.are_given() {
+    if !balancers.is_empty() || site.are_given() || behind.is_some() {
         lines = balancers::finish(shared, &group, &balancers).await?;
     }
     if !servers.is_empty() {
@@ -278,6 +362,15 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
         Builder::Server(name) => format!("{name} builds for {group}"),
         Builder::Any => format!("the servers of {group} build its releases"),
     }));
+    if let Some(behind) = behind.filter(|_| outer.are_given()) {
+        let when = if view.version.is_some() && before.as_ref().is_none_or(|it| it.behind.is_none())
+        {
+            "before the next deployment, which closes the present port"
+        } else {
+            "now"
+        };
+        lines.push(format!("{when}: {}", next_step(&behind)));
+    }
     warn_of_effects(shared, &group).await;
     if view.members == 0 {
         lines.push(format!(

@@ -17,6 +17,7 @@ use baton_node::preparation::Request;
 use baton_protocol::fleet::absence::ABSENT_AFTER_MIN;
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
+use baton_protocol::fleet::zones::Zones;
 use baton_protocol::id::{GateName, GroupName, ServiceName};
 use baton_protocol::time::UnixTime;
 use baton_service::directory::persist;
@@ -113,6 +114,9 @@ pub struct SetArguments {
     /// Silence after which a server that gets no users leaves the count, so that rollouts go on without it, or never [default: 10m].
     #[arg(long, value_parser = parse_absent_after)]
     absent_after: Option<Duration>,
+    /// Regard for the `zone` of the servers: keep one server of each zone in service, also go one-by-one through the zones, or ignore them [default: keep].
+    #[arg(long, ignore_case = true, value_parser = named::<Zones>(["keep", "one-by-one", "ignore"]), value_name = "RULE")]
+    zones: Option<Zones>,
     /// Times at which the group takes no new release, separated by commas, or none: "18:00..08:00", "Fri 15:00..Mon 08:00"
     /// or "2030-12-24 00:00..2031-01-02 08:00". They replace the earlier ones.
     #[arg(long, value_delimiter = ',', value_name = "WINDOWS")]
@@ -240,6 +244,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         absent_after_ms: arguments
             .absent_after
             .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
+        zones: arguments.zones,
         service: arguments.service,
     };
     // No zone is more than a day from UTC.
@@ -251,6 +256,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             .console
             .warn(&format!("warning: the freeze window {window} is in the past"));
     }
+    arguments.options.check_second_port(shared, &group).await?;
     let mut vars = arguments.options.vars();
     vars.extend(arguments.unset_vars.into_iter().map(|name| (name, None)));
     // The order also creates the group. Below level 5, a group of one server refuses even an empty one.
@@ -300,7 +306,9 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             format!("{}: a service counts as available after {time:?} of readiness", group)
         });
     }
-    if arguments.strategy == Some(Strategy::Canary) {
+    if arguments.strategy == Some(Strategy::Canary)
+        && view_of(shared, &group).await?.settings.behind.is_none()
+    {
         let apply = format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", group);
         shared.tell(|| {
             format!("next, to keep each user on one version, on HAProxy's server: {apply} (nginx needs no such step)")

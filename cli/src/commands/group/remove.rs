@@ -72,10 +72,10 @@ pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcom
             file.display()
         );
     }
-    if !settings.domains.names.is_empty() {
+    if settings.behind.is_some() || !settings.domains.names.is_empty() {
+        let option = if settings.behind.is_some() { "--behind" } else { "--domain" };
         words += &format!(
-            "\nits balancers answer {} with an error, until another group gets a domain of it. To remove the site, there: baton server prepare -g {group} --domain none",
-            settings.domains.in_words()
+            "\nits site in nginx goes, too. On a server whose baton is down now, run later: baton server prepare -g {group} {option} none"
         );
     }
     done(shared.output, json!({"group": group, "servers": servers, "not_stopped": left}), &words);

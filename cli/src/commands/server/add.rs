@@ -7,6 +7,7 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::needs::NeedsRequest;
 use baton_api::settings::DefinitionRequest;
 use baton_node::preparation::Request;
+use baton_node::preparation::behind::Outer;
 use baton_protocol::id::{GroupName, NodeName};
 use serde_json::json;
 
@@ -22,7 +23,7 @@ use crate::ssh::setup::Servers;
 
 /// Add servers to a group, and wait until they serve.
 ///
-/// A machine that is not in the mesh yet gets baton over ssh first. If the group has a --kind, or with --like, the command shows what
+/// A machine that is not in the mesh yet gets baton over ssh first. If the group has a --kind or --behind, or with --like, the command shows what
 /// it will change on the servers, and asks once. Each server gets the group's release and its secrets, and enters its balancer.
 ///
 /// Examples:
@@ -79,9 +80,16 @@ pub async fn run(
         .map(|it| it.parse())
         .collect::<Result<Vec<NodeName>, _>>()
         .map_err(Failed::refused)?;
-    let request =
-        Request { port: settings.port.or(port), kind: settings.kind, like, ..Request::of(group) };
-    let prepares = consent.prepares() && (request.kind.is_some() || request.like.is_some());
+    let outer = settings.behind.clone().map(|it| Outer { behind: Some(it), groups: None });
+    let request = Request {
+        port: settings.port.or(port),
+        kind: settings.kind,
+        like,
+        outer,
+        ..Request::of(group)
+    };
+    let prepares = consent.prepares()
+        && (request.kind.is_some() || request.like.is_some() || request.outer.is_some());
     let mut entered = if prepares {
         preparation::members(shared, &mesh, group, &servers).await?
     } else {
@@ -114,6 +122,9 @@ pub async fn run(
     };
     shared.client().define_group(&group, &request).await?;
     await_joined(shared, group, &servers).await?;
+    if settings.behind.is_some() {
+        crate::balancers::finish(shared, group, &[]).await?;
+    }
     let words = await_serving(shared, group, &servers).await;
     warn_of_effects(shared, group).await;
     let changed = servers.iter().any(|it| !settings.servers.contains(it.as_str()));

@@ -3,11 +3,13 @@
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_balancer::domains::Grant;
 use baton_node::preparation::Request;
+use baton_node::preparation::behind::Outer;
 use baton_node::preparation::front::Front;
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::id::GroupName;
 use serde_json::json;
 
+use crate::behind_options::BehindOptions;
 use crate::context::Shared;
 use crate::domain_options::{DomainOptions, Merge};
 use crate::output::done;
@@ -15,10 +17,10 @@ use crate::preparation::{self, Server};
 use crate::settings::view_of;
 use crate::ssh::mesh::Mesh;
 
-/// Prepare this server for a group of containers, a static site or PHP, or as the balancer for its domains.
+/// Prepare this server for a group of containers, a static site or PHP, for an outer balancer, or as the balancer for its domains.
 ///
 /// `baton group create` and `baton server add` do the same over ssh. This command is for Ansible and cloud-init, and needs no mesh if it
-/// has --kind and --port, or --domain. It shows its changes, and never replaces a file of yours.
+/// has --kind and --port, --behind or --domain. It shows its changes, and never replaces a file of yours.
 ///
 /// Example:  baton server prepare -g web --kind php --port 8000 --yes
 #[derive(Debug, clap::Args)]
@@ -34,6 +36,8 @@ pub struct Arguments {
     port: Option<u16>,
     #[command(flatten)]
     site: DomainOptions,
+    #[command(flatten)]
+    outer: BehindOptions,
     /// Make the changes without asking.
     #[arg(long, short)]
     yes: bool,
@@ -41,18 +45,27 @@ pub struct Arguments {
 
 pub async fn run(
     shared: &Shared,
-    Arguments { group, kind, port, site, yes }: Arguments,
+    Arguments { group, kind, port, site, outer, yes }: Arguments,
 ) -> Outcome {
     if !rustix::process::geteuid().is_root() {
         return Err(Failed::refused("this changes the server, and needs root: run it with sudo"));
     }
     let known = match kind {
         Some(kind) if port.is_some() || !kind.is_site() => Default::default(),
-        None if site.are_given() => Default::default(),
+        None if site.are_given() || outer.are_given() => Default::default(),
         _ => view_of(shared, &group).await?.settings,
     };
-    let granted =
-        Grant::load(&group).map_err(Failed::error)?.map(|it| it.domains).unwrap_or_default();
+    let (granted, behind) = Grant::load(&group)
+        .map_err(Failed::error)?
+        .map(|it| (it.domains, it.behind))
+        .unwrap_or_default();
+    let outer = match outer.are_given() {
+        true if site.are_given() => {
+            return Err(Failed::refused("a server has either --domain or --behind for a group"));
+        }
+        true => Some(outer.applied_to(behind.as_ref())?),
+        false => known.behind.clone().map(Some),
+    };
     let certificate = site.bundle()?;
     let front = site.applied_to(&granted, Merge::Replace)?.map(|domains| Front {
         domains,
@@ -63,9 +76,10 @@ pub async fn run(
         port: port.or(known.port),
         kind: kind.or(known.kind),
         front,
+        outer: outer.map(|behind| Outer { behind, groups: None }),
         ..Request::of(&group)
     };
-    if request.kind.is_none() && request.front.is_none() {
+    if request.kind.is_none() && request.front.is_none() && request.outer.is_none() {
         return Err(Failed::refused(format!(
             "{group} has no kind, and a plain process needs no preparation. Otherwise add --kind"
         )));
@@ -81,7 +95,11 @@ pub async fn run(
         json!({"group": group, "changed": changed}),
         &format!(
             "this server can {} {group}",
-            if request.kind.is_some() { "run" } else { "be a balancer of" }
+            if request.kind.is_some() || request.outer.is_some() {
+                "run"
+            } else {
+                "be a balancer of"
+            }
         ),
     );
     Ok(Exit::Done)

@@ -108,6 +108,11 @@ async fn by_ssh(
         }
         lines.push(format!("the key of the old {name} is still valid. If others may have its disk, read: baton key remove --help"));
     }
+    if let Some(directory) = shared.laptop.as_ref().and_then(|it| it.directory.as_ref()) {
+        crate::laptop::projects::change(directory, |project| {
+            project.succeed(name.as_str(), successor.as_str())
+        })?;
+    }
     let server = Server { name: successor.to_string(), access, reloads: false };
     let mut told = Vec::new();
     for group in &(&roles.serves | &roles.balances) | &roles.builds {
@@ -157,6 +162,11 @@ async fn request(
         kind,
         only_builds: *builds && !serves,
         front,
+        outer: settings
+            .behind
+            .clone()
+            .filter(|_| *serves)
+            .map(|it| baton_node::preparation::behind::Outer { behind: Some(it), groups: None }),
         ..Request::of(group)
     })
 }
@@ -207,7 +217,7 @@ fn check_dead(status: &Status, node: &NodeView) -> Result<(), Failed> {
     let name = &node.name;
     if node.connected {
         return Err(Failed::refused(format!(
-            "{name} is alive and in the mesh; nothing was changed. If another machine is to be called \
+            "{name} is alive and in the mesh; nothing was changed. If it has just died, repeat this in half a minute. If another machine is to be called \
              {name} by mistake, change the `name` in its config"
         )));
     }

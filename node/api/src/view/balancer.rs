@@ -24,7 +24,8 @@ pub fn balancer(
     let fleet = this.fleet();
     let group = fleet.groups().get(name)?;
     let status = this.agent().report(now).balancers.remove(name).map(|reading| reading.status);
-    let members = group.members.iter();
+    let members =
+        group.members.iter().filter(|(node, _)| group.behind().is_none() || **node == this.id());
     let members = members.filter_map(|(node, it)| Some((fleet.members().get(node)?, it.ports)));
     let slots =
         members.flat_map(|(member, ports)| ports.balanced().map(move |slot| (member, ports, slot)));
@@ -40,7 +41,7 @@ pub fn balancer(
         check_path: header.and_then(|header| header.ready_path),
         has_process: group.stable.map(|_| !group.switches_files),
         backend: String::new(),
-        watched: !group.watchers.is_empty(),
+        watched: group.shared_watchers().next().is_some() || group.watchers.contains(&this.id()),
         read_here: group.watchers.contains(&this.id()),
         may_follow: false,
         balancer: None,

@@ -22,6 +22,8 @@ pub struct FrontView {
     pub lost: Vec<String>,
     /// Each domain on each balancer.
     pub certificates: Vec<CertificateView>,
+    /// Whether a balancer that no node reads checks the health path of whole servers; known to the leader alone.
+    pub checks_whole_servers: bool,
 }
 
 /// Certificate of one domain on one balancer.
@@ -70,7 +72,12 @@ impl FrontView {
                 .1
                 .sort_by(|a: &CertificateView, b| a.balancer.cmp(&b.balancer));
         }
+        let report = |node| this.coordinator()?.evidence().service(now, fleet, name, node);
         Self {
+            checks_whole_servers: group
+                .counted()
+                .filter_map(report)
+                .any(|it| it.is_checked_as_whole),
             unread: unread.collect(),
             off: state.off.iter().map(|it| fleet.called(*it)).collect(),
             lost: state.lost.iter().map(ToString::to_string).collect(),

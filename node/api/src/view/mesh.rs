@@ -323,6 +323,9 @@ pub struct PolicyView {
     /// Silence after which a server that gets no users leaves the count, in milliseconds; 0 for never.
     #[serde(default)]
     pub absent_after_ms: u64,
+    /// Regard for the zones of the servers.
+    #[serde(default)]
+    pub zones: baton_protocol::fleet::zones::Zones,
 }
 
 /// Returns the default of a switch that an older daemon does not name.
@@ -350,6 +353,7 @@ impl From<&Policy> for PolicyView {
             error_guard: !policy.error_guard_off,
             watch_ms: milliseconds(policy.watch),
             absent_after_ms: policy.absent_after.time().map_or(0, milliseconds),
+            zones: policy.zones,
         }
     }
 }

@@ -393,7 +393,7 @@ fn balancer_warnings(
     group: &Group,
 ) -> Vec<String> {
     let fleet = this.fleet();
-    if group.watchers.is_empty() {
+    if !group.is_watched() {
         let has_hooks = |node| {
             let service = this
                 .coordinator()
@@ -411,7 +411,8 @@ fn balancer_warnings(
         let text = format!(
             "{NO_READER} of {group_name}: requests that reach a server during its restart fail, unless hooks or a \
              balancer_delay keep them away. If HAProxy sends to {group_name}, run on its server: baton lb haproxy -g {group_name} --apply \
-             /etc/haproxy/haproxy.cfg. If nginx does: baton lb nginx -g {group_name} --apply"
+             /etc/haproxy/haproxy.cfg. If nginx does: baton lb nginx -g {group_name} --apply. For any other balancer: baton group create \
+             {group_name} --behind ITS_ADDRESS, or let it check the health path, /{group_name} on port 7401"
         );
         return vec![text];
     }

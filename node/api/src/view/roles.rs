@@ -57,7 +57,7 @@ pub fn roles(this: &Node, name: &NodeName) -> Option<Roles> {
         for (node, member) in &former {
             let serves =
                 group.members.contains_key(node) || dead.is_none() && member.is_admitted_to(called);
-            let balances = group.watchers.contains(node)
+            let balances = group.shared_watchers().any(|it| it == **node)
                 || group.names_balancer(**node)
                 || group.balancers.off.contains(node)
                 || group.balancers.lost.contains(name)

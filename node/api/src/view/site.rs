@@ -24,6 +24,17 @@ pub struct SiteView {
     pub missing: Vec<String>,
 }
 
+impl SiteView {
+    /// Returns the text of each site. An address that is well through several balancers stands once.
+    pub fn texts<'a>(sites: impl IntoIterator<Item = &'a Self>) -> Vec<String> {
+        let mut well = std::collections::BTreeSet::new();
+        let is_news = |it: &&'a Self| {
+            it.problem.is_some() || !it.missing.is_empty() || well.insert((&it.address, it.status))
+        };
+        sites.into_iter().filter(is_news).map(ToString::to_string).collect()
+    }
+}
+
 /// Writes one line, and a further one for each missing file.
 impl fmt::Display for SiteView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

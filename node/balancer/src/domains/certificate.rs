@@ -24,8 +24,10 @@ pub const FILE_BYTES_MAX: u64 = 64 * 1024;
 pub struct Certificate {
     /// Time in which it is valid.
     pub validity: Validity,
-    /// Serial number.
-    pub serial: String,
+    /// Checksum of the certificate with its chain.
+    pub checksum: String,
+    /// Whether it names another certificate as its issuer.
+    has_issuer: bool,
     /// Domains, which may begin with `*.`.
     names: Vec<String>,
 }
@@ -34,11 +36,12 @@ impl Certificate {
     /// Reads the first certificate of a file.
     pub fn read(path: &Path) -> Result<Self, String> {
         let text = saved::read(path, FILE_BYTES_MAX).map_err(|it| it.to_string())?;
-        Self::of(&CertificateDer::from_pem_slice(text.as_bytes()).map_err(|it| it.to_string())?)
+        Self::of(&text)
     }
 
-    fn of(der: &[u8]) -> Result<Self, String> {
-        let (_, parsed) = x509_parser::parse_x509_certificate(der)
+    fn of(text: &str) -> Result<Self, String> {
+        let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|it| it.to_string())?;
+        let (_, parsed) = x509_parser::parse_x509_certificate(&der)
             .map_err(|error| format!("a certificate is damaged: {error}"))?;
         let time =
             |it: x509_parser::time::ASN1Time| UnixTime(u64::try_from(it.timestamp()).unwrap_or(0));
@@ -53,7 +56,12 @@ impl Certificate {
                 from: time(parsed.validity().not_before),
                 until: time(parsed.validity().not_after),
             },
-            serial: parsed.raw_serial_as_string().replace(':', ""),
+            checksum: blake3::hash(String::from_iter(blocks(text, "CERTIFICATE")).as_bytes())
+                .to_hex()
+                .chars()
+                .take(16)
+                .collect(),
+            has_issuer: parsed.issuer() != parsed.subject(),
             names: names.collect(),
         })
     }
@@ -113,10 +121,15 @@ impl Bundle {
         &self.0
     }
 
+    /// Returns whether the certificate has an issuer, and no chain.
+    pub fn lacks_chain(&self) -> bool {
+        blocks(&self.0, "CERTIFICATE").count() == 1
+            && Certificate::of(&self.0).is_ok_and(|it| it.has_issuer)
+    }
+
     /// Refuses a certificate that browsers would refuse for one of these domains. Returns its end.
     pub fn check(&self, domains: &[Domain], now: UnixTime) -> Result<UnixTime, String> {
-        let der = CertificateDer::from_pem_slice(self.0.as_bytes()).map_err(|it| it.to_string())?;
-        let certificate = Certificate::of(&der)?;
+        let certificate = Certificate::of(&self.0)?;
         let Validity { from, until } = certificate.validity;
         if !(from..until).contains(&now) {
             return Err(format!(

@@ -16,6 +16,7 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr, TcpListener};
 use std::path::PathBuf;
 
+use baton_protocol::behind::Behind;
 use baton_protocol::domain::Domain;
 use baton_protocol::fleet::settings::definition::Domains;
 use baton_protocol::id::{GroupName, NodeId};
@@ -26,13 +27,17 @@ use certificate::Certificate;
 /// Directory with the grants, and with the certificates that people have given.
 const DIRECTORY: &str = "/etc/baton/domains";
 
-/// Consent of root that the node serves domains for a group, and asks the authority for their certificates.
+/// Consent of root that the node serves domains for a group, and asks the authority for their certificates; or that it serves
+/// an outer balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// Domains to serve.
     pub domains: Domains,
     /// File of nginx for the site.
     pub file: PathBuf,
+    /// Outer balancer whose requests nginx passes to this server's own slots.
+    #[serde(default)]
+    pub behind: Option<Behind>,
 }
 
 impl Grant {
@@ -49,6 +54,17 @@ impl Grant {
             read => read.and_then(|it| Ok(serde_json::from_slice(&it)?)),
         };
         read.map(Some).map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    /// Ends the grant for a group, whose site then goes.
+    pub fn withdraw(group: &GroupName) -> Result<(), String> {
+        let path = Self::path(group);
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(format!("{}: {error}", path.display()))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the groups that have a grant.
@@ -100,7 +116,7 @@ impl Pair {
 pub struct Site {
     /// File of nginx.
     pub file: PathBuf,
-    /// Domains, each with its certificate and that one's serial number. A new number makes the node reload nginx.
+    /// Domains, each with its certificate and that one's checksum. A new one makes the node reload nginx.
     pub domains: Vec<(Domain, Option<(Pair, String)>)>,
     /// Addresses of the group's other balancers, which may have the answer to a challenge.
     pub others: BTreeMap<NodeId, Vec<IpAddr>>,
@@ -108,6 +124,9 @@ pub struct Site {
     pub has_ipv6: bool,
     /// Whether nginx has the directive `http2`, and warns of that word in `listen`.
     pub has_http2_directive: bool,
+    /// Outer balancer, if nginx serves only its own server.
+    #[serde(default)]
+    pub behind: Option<Behind>,
 }
 
 impl Site {
@@ -119,6 +138,7 @@ impl Site {
             others: BTreeMap::new(),
             has_ipv6: TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok(),
             has_http2_directive: crate::nginx::has_http2_directive(),
+            behind: None,
         }
     }
 
@@ -126,12 +146,13 @@ impl Site {
     /// certificate, the earlier one serves until the other one is there.
     pub fn following(self, group: &GroupName, grant: &Grant) -> Self {
         let with_certificate = |domain: &Domain| {
-            let usable = |pair: Pair| pair.read_for(domain).map(|it| (pair, it.serial));
+            let usable = |pair: Pair| pair.read_for(domain).map(|it| (pair, it.checksum));
             (domain.clone(), grant.pairs(group, domain).into_iter().find_map(usable))
         };
         Self {
             file: grant.file.clone(),
             domains: grant.domains.names.iter().map(with_certificate).collect(),
+            behind: grant.behind.clone(),
             ..self
         }
     }

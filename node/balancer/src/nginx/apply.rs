@@ -7,7 +7,7 @@ use baton_protocol::agent::listing::List;
 use baton_protocol::agent::remark::{Effect, Remark};
 use baton_protocol::id::GroupName;
 
-use super::files::{Files, Places, own_upstream, servers_in};
+use super::files::{Files, Places, agent_in, own_upstream, servers_in};
 use super::group::Group;
 use super::layout::{self, Layout};
 use super::probe::Lanes;
@@ -162,8 +162,13 @@ impl Change {
             program::read(path).map(Option::unwrap_or_default).map_err(Failed::error)
         };
         let (announced, among) = (list_of(&view, &nodes), lookup_among(&nodes));
-        let theirs =
-            choose(&config, &layout, request, &announced, &among).map_err(Failed::refused)?;
+        let grant = Grant::load(group).map_err(Failed::error)?;
+        let theirs = match grant.as_ref().is_some_and(|it| it.behind.is_some()) {
+            true => None,
+            false => {
+                choose(&config, &layout, request, &announced, &among).map_err(Failed::refused)?
+            }
+        };
         let members =
             theirs.map(|it| takeover::members(it, &announced, &among)).unwrap_or_default();
         let on_disk = servers_in(&text_of(&places.servers)?);
@@ -175,7 +180,7 @@ impl Change {
         let is_shared =
             earlier.as_ref().is_some_and(|it| it.is_shared) || (view.watched && !view.read_here);
         let site = earlier.as_ref().and_then(|it| it.site.clone());
-        let site = match Grant::load(group).map_err(Failed::error)? {
+        let site = match grant {
             Some(grant) => {
                 Some(site.unwrap_or_else(|| Site::empty(&grant)).following(group, &grant))
             }
@@ -211,6 +216,7 @@ impl Change {
             layout: &layout,
             servers: &lanes.for_disk(&on_disk),
             site: site.as_ref(),
+            agent: agent_in(&list),
         };
         let mut files = Vec::new();
         for (path, new) in own.all().into_iter().chain(theirs.iter().cloned()) {

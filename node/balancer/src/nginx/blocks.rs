@@ -34,6 +34,7 @@ impl<'a> Block<'a> {
     fn below(&self) -> Vec<Self> {
         let handles = |it: &&Directive<'_>| {
             matches!(it.word(0), "server" | "location" | "if" | "limit_except")
+                && it.word(1) != super::behind::CHECK_OF_SERVICE
         };
         let inner =
             self.own.block.iter().filter(handles).map(|own| Self {

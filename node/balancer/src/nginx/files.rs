@@ -5,12 +5,13 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use baton_protocol::behind::Behind;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::slot::{ServerName, Slot};
 
 use super::layout::Layout;
-use super::site;
+use super::{behind, site};
 use crate::domains::Site;
 
 pub(super) const HEAD: &str = "# baton writes this file, and replaces any edit.\n";
@@ -92,6 +93,11 @@ pub(super) type Servers = BTreeMap<ServerName, (SocketAddr, Option<Weight>)>;
 /// Order and weights that the servers had in an upstream with a hash, when baton took it over.
 pub(crate) type Shares = Vec<(NodeName, u32)>;
 
+/// Returns the address of the health path of the first server in a list.
+pub(super) fn agent_in(list: &baton_protocol::agent::listing::List) -> Option<SocketAddr> {
+    list.values().find_map(|it| Some(SocketAddr::new(it.ip?, it.ports.agent_check?)))
+}
+
 /// Returns the name of the upstream that baton writes itself.
 pub(super) fn own_upstream(group: &GroupName) -> String {
     format!("baton-{group}")
@@ -122,6 +128,8 @@ pub(super) struct Files<'a> {
     pub(super) layout: &'a Layout,
     pub(super) servers: &'a Servers,
     pub(super) site: Option<&'a Site>,
+    /// Address of this node's health path, if nginx serves only its own server.
+    pub(super) agent: Option<SocketAddr>,
 }
 
 impl Files<'_> {
@@ -135,7 +143,7 @@ impl Files<'_> {
             (places.cookie, format!("{HEAD}{}", self.cookie())),
             (places.location, self.location() + &self.logs_of_location()),
         ];
-        all.extend(self.site.into_iter().flat_map(|it| site::files(self.group, it)));
+        all.extend(self.site.into_iter().flat_map(|it| site::files(self.group, it, self.agent)));
         all
     }
 
@@ -144,6 +152,10 @@ impl Files<'_> {
         let changes = !present.is_empty() && present != self.http();
         let without_logs = changes.then(|| (Places::of(self.group).location, self.location()));
         without_logs.into_iter().chain(self.all()).collect()
+    }
+
+    fn behind(&self) -> Option<&Behind> {
+        self.site?.behind.as_ref()
     }
 
     /// Returns the beginning of the group's variables.
@@ -223,6 +235,7 @@ impl Files<'_> {
              map $http_upgrade ${name}_upgrade {{ default ''; ~*^websocket$ upgrade; }}\n\
              map $http_host ${name}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"
         );
+        text.extend(self.behind().map(|it| behind::variables(&name, it)));
         if self.layout.logging.is_in_http {
             text += &self.log();
         }
@@ -260,11 +273,23 @@ impl Files<'_> {
     fn location(&self) -> String {
         let (name, upstream) = (self.prefix(), self.upstream);
         let header = |it: &Header| {
-            format!("proxy_set_header {} {};\n", it.name, it.value.replace('@', &name))
+            let other = behind::HEADERS
+                .iter()
+                .find(|(name, _)| *name == it.name && self.behind().is_some());
+            format!(
+                "proxy_set_header {} {};\n",
+                it.name,
+                other.map_or(it.value, |(_, value)| value).replace('@', &name)
+            )
         };
+        let dropped = self
+            .behind()
+            .into_iter()
+            .flat_map(|_| behind::DROPPED)
+            .map(|it| format!("proxy_set_header {it} '';\n"));
         format!(
             "{HEAD}proxy_pass http://{upstream};\nproxy_http_version 1.1;\nproxy_connect_timeout 5s;\n{}{}",
-            String::from_iter(HEADERS.iter().map(header)),
+            String::from_iter(HEADERS.iter().map(header).chain(dropped)),
             self.cookie()
         )
     }

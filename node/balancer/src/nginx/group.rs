@@ -12,7 +12,7 @@ use baton_protocol::agent::visit::Site;
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::ServerName;
 
-use super::files::{Files, Places, Servers, servers_in};
+use super::files::{Files, Places, Servers, agent_in, servers_in};
 use super::layout::Layout;
 use super::log::Log;
 use super::paths::FailingPaths;
@@ -155,6 +155,7 @@ impl Group {
             layout,
             servers,
             site: mandate.site.as_ref(),
+            agent: agent_in(&mandate.list),
         })
     }
 
@@ -170,9 +171,14 @@ impl Group {
 
     fn to_load(&self, empty: EmptyList) -> Servers {
         match empty {
-            EmptyList::Allowed => self.lanes.wanted(),
-            EmptyList::Forbidden => self.lanes.for_disk(&self.on_disk),
+            EmptyList::Allowed if !self.is_behind_another() => self.lanes.wanted(),
+            _ => self.lanes.for_disk(&self.on_disk),
         }
+    }
+
+    /// Whether nginx serves only its own server. It then goes on sending to the last slot, while the outer balancer takes the server out.
+    fn is_behind_another(&self) -> bool {
+        self.mandate.as_ref().is_ok_and(|it| it.site.as_ref().is_some_and(|it| it.behind.is_some()))
     }
 
     /// Whether nginx is to have another list than the file.
@@ -237,8 +243,11 @@ impl Group {
         let needs = |worker: u32, at: SocketAddr| {
             targets.get(&worker).is_some_and(|it| it.contains(&at) && it.is_disjoint(&in_use))
         };
-        let server = |(name, (at, weight)): (&ServerName, &(SocketAddr, _))| {
-            let mut server = self.lanes.0.get(name)?.1.seen(*at, *weight);
+        let is_last_resort = self.is_behind_another()
+            && self.lanes.wanted().values().all(|(_, weight)| weight.is_none());
+        let server = |(name, (at, weight)): (&ServerName, &(SocketAddr, Option<_>))| {
+            let mut server =
+                self.lanes.0.get(name)?.1.seen(*at, weight.filter(|_| !is_last_resort));
             server.sessions = held.values().filter_map(|it| it.servers.get(at)).sum();
             server.waiting = held
                 .iter()

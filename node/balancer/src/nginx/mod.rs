@@ -9,6 +9,7 @@
 //! * `probe`: questions to the servers; `steering`: the node's loop; `group`: its state for one group; `apply`: the command
 
 mod apply;
+mod behind;
 mod blocks;
 mod entrance;
 mod files;

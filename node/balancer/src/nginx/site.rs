@@ -1,4 +1,4 @@
-//! Site that baton writes for the domains of a group, and its place among a person's sites.
+//! Site that baton writes for the domains of a group or for its outer balancer, and its place among a person's sites.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -16,8 +16,9 @@ use crate::domains::{Site, own_lines};
 /// Beginning of the name of a site's file. nginx gives unknown names to its first site, and that must not become baton's.
 pub(super) const FILE_PREFIX: &str = "zz-baton-";
 
-/// Returns the files of a site, in an order of writing in which each step is a valid configuration.
-pub fn files(group: &GroupName, site: &Site) -> Vec<(PathBuf, String)> {
+/// Returns the files of a site, in an order of writing in which each step is a valid configuration. `agent` is the address
+/// of this node's health path.
+pub fn files(group: &GroupName, site: &Site, agent: Option<SocketAddr>) -> Vec<(PathBuf, String)> {
     let Places { location, challenge, .. } = Places::of(group);
     let (own, mut text) = (own_lines(group), HEAD.to_owned());
     let listen = |port: &str| match site.has_ipv6 {
@@ -29,6 +30,16 @@ pub fn files(group: &GroupName, site: &Site) -> Vec<(PathBuf, String)> {
         own.display(),
         location.display()
     );
+    if let Some(behind) = &site.behind {
+        let (listen, lines) = (
+            listen(&format!("{} default_server", behind.port)),
+            super::behind::lines(group, behind, agent),
+        );
+        return vec![(
+            site.file.clone(),
+            format!("{text}server {{\n    {listen}\n    {lines}\n    {served}\n}}\n"),
+        )];
+    }
     let mut server = |listen: &str, domain: &Domain, lines: &str| {
         let _ = writeln!(
             text,
@@ -37,7 +48,7 @@ pub fn files(group: &GroupName, site: &Site) -> Vec<(PathBuf, String)> {
         );
     };
     for (domain, certificate) in &site.domains {
-        let Some((pair, serial)) = certificate else {
+        let Some((pair, checksum)) = certificate else {
             server(&listen("80"), domain, &served);
             continue;
         };
@@ -48,7 +59,7 @@ pub fn files(group: &GroupName, site: &Site) -> Vec<(PathBuf, String)> {
         };
         let (chain, key) = (pair.chain.display(), pair.key.display());
         let lines = format!(
-            "{http2}ssl_certificate {chain}; # {serial}\n    ssl_certificate_key {key};\n    ssl_protocols TLSv1.2 TLSv1.3;\n    {served}"
+            "{http2}ssl_certificate {chain}; # {checksum}\n    ssl_certificate_key {key};\n    ssl_protocols TLSv1.2 TLSv1.3;\n    {served}"
         );
         // After a 301, a client would repeat a POST as a GET.
         server(&listen("80"), domain, "location / { return 308 https://$host$request_uri; }");
@@ -91,6 +102,8 @@ pub struct Survey {
     pub notes: Vec<String>,
     /// Whether a person has set the room for the names of sites.
     pub has_name_size: bool,
+    /// Ports of a person's sites, each with the file and the line of its `listen`.
+    pub ports: Vec<(u16, PathBuf, String)>,
 }
 
 impl Survey {
@@ -100,18 +113,22 @@ impl Survey {
             file: format!("/etc/nginx/sites-enabled/{FILE_PREFIX}{group}.conf").into(),
             notes: Vec::new(),
             has_name_size: false,
+            ports: Vec::new(),
         }
     }
 
-    /// Reads the configuration. Blocks.
+    /// Reads the configuration. Without `domains`, the site is for an outer balancer. Blocks.
     ///
     /// # Errors
     /// nginx cannot serve these domains, or a person's site has one of them.
     pub fn of(group: &GroupName, domains: &[Domain]) -> Result<Self, String> {
         let program = Program::find()?;
-        if let Some(module) =
-            ["http_ssl_module", "http_v2_module"].into_iter().find(|it| !program.has_module(it))
-        {
+        let modules: &[_] = if domains.is_empty() {
+            &["http_realip_module"]
+        } else {
+            &["http_ssl_module", "http_v2_module"]
+        };
+        if let Some(module) = modules.iter().find(|it| !program.has_module(it)) {
             return Err(format!(
                 "its nginx was built without {module}. Install the system's package nginx"
             ));
@@ -136,7 +153,16 @@ impl Survey {
         survey.has_name_size =
             http().any(|it| it.all("server_names_hash_bucket_size").next().is_some());
         let sites = http().flat_map(|it| it.all("server")).filter(|it| !is_batons(it.file));
-        for line in sites.flat_map(|it| it.all("server_name")) {
+        let sites = Vec::from_iter(sites);
+        let port = |line: &Directive<'_>| {
+            Some((
+                crate::entrance::local_address(line.word(1))?.port(),
+                line.file.to_owned(),
+                line.to_string(),
+            ))
+        };
+        survey.ports = sites.iter().flat_map(|it| it.all("listen")).filter_map(port).collect();
+        for line in sites.iter().flat_map(|it| it.all("server_name")) {
             let names =
                 Vec::from_iter((1..line.words.len()).map(|at| line.word(at).to_ascii_lowercase()));
             for domain in domains.iter().map(Domain::as_str) {

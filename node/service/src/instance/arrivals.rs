@@ -1,4 +1,4 @@
-//! Times at which the connections of a draining service were first seen.
+//! Times at which the connections of a draining service were first seen, and of its last request.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -6,18 +6,33 @@ use std::net::SocketAddr;
 use baton_protocol::agent::service::Connections;
 use tokio::time::Instant;
 
-/// Connections of the last count, by client. Those of the first count have no time, because they are older than the drain.
+use super::requests::Requests;
+
+/// Arrivals during one drain.
 #[derive(Debug, Default)]
-pub(super) struct Arrivals(Option<HashMap<SocketAddr, Option<Instant>>>);
+pub(super) struct Arrivals {
+    /// Connections of the last count, by client. Those of the first count have no time, because they are older than the drain.
+    seen: Option<HashMap<SocketAddr, Option<Instant>>>,
+    requests: Option<Requests>,
+}
 
 impl Arrivals {
+    /// Before the first count, begins to watch the requests.
+    pub(super) fn watch(&mut self, listen: SocketAddr, ready_path: Option<String>) {
+        if self.seen.is_none() {
+            let warn = |error: &_| tracing::warn!(%error, "the drain sees only new connections, and no requests on open ones");
+            self.requests = Requests::watch(listen, ready_path).inspect_err(warn).ok();
+        }
+    }
+
     /// Takes the clients that are connected `now`.
     pub(super) fn count(&mut self, now: Instant, clients: &[SocketAddr]) -> Connections {
-        let since = |client| self.0.as_ref()?.get(client).copied().unwrap_or(Some(now));
+        let since = |client| self.seen.as_ref()?.get(client).copied().unwrap_or(Some(now));
         let seen: HashMap<_, _> = clients.iter().map(|client| (*client, since(client))).collect();
         let newest = seen.values().flatten().max().map(|since| now - *since);
-        self.0 = Some(seen);
-        Connections { open: u32::try_from(clients.len()).unwrap_or(u32::MAX), newest }
+        self.seen = Some(seen);
+        let last_request = self.requests.as_mut().and_then(|it| it.last(now)).map(|at| now - at);
+        Connections { open: u32::try_from(clients.len()).unwrap_or(u32::MAX), newest, last_request }
     }
 }
 

@@ -4,6 +4,7 @@ mod arrivals;
 mod changes;
 mod port;
 mod probes;
+mod requests;
 mod traffic;
 mod visits;
 
@@ -85,6 +86,8 @@ struct Service<S> {
     probing: bool,
     /// Whether the service has passed a probe since the daemon started, or since it was last out of use.
     was_ready: bool,
+    /// Last word to the node on whether balancers check only the whole server.
+    is_checked_as_whole: bool,
     probe_at: Instant,
     /// Time of a start by the daemon, while the service is probed more often than its release says.
     awaited_since: Option<Instant>,
@@ -144,6 +147,7 @@ async fn run<S: Supervisor>(
         arrivals: None,
         probing: false,
         was_ready: false,
+        is_checked_as_whole: false,
         probe_at: Instant::now(),
         awaited_since: None,
         balance: None,

@@ -46,6 +46,17 @@ impl<S: Supervisor> Service<S> {
             }
             let answer = answer.map_err(|seen| self.crash.clone().unwrap_or(seen));
             self.tell(ServiceEvent::Probed(answer)).await;
+            let is_so = self
+                .setup
+                .agent_check
+                .as_ref()
+                .is_some_and(|it| it.is_checked_as_whole(&self.setup.group));
+            // The other slot may have said the opposite last.
+            if std::mem::replace(&mut self.is_checked_as_whole, is_so) != is_so
+                || self.setup.launcher.config.second.is_some()
+            {
+                self.tell(ServiceEvent::CheckedAsWhole(is_so)).await;
+            }
         }
     }
 

@@ -41,6 +41,11 @@ impl<S: Supervisor> Service<S> {
     pub(super) async fn count(&mut self) {
         let clients = self.clients(drain::established).await;
         if let (Some(clients), Some(arrivals)) = (clients, &mut self.arrivals) {
+            if let Some((listen, running)) =
+                self.running.as_ref().and_then(|it| Some((it.listen?, it)))
+            {
+                arrivals.watch(listen, running.spec.ready.probe.path());
+            }
             let count = arrivals.count(Instant::now(), &clients);
             self.tell(ServiceEvent::Connections(count)).await;
         }

@@ -87,6 +87,7 @@ impl SelfCheck {
             let members = group
                 .members
                 .iter()
+                .filter(|(id, _)| group.behind().is_none() || **id == node.id())
                 .filter_map(|(id, it)| Some((fleet.members().get(id)?, it.ports)));
             members
                 .flat_map(|(member, ports)| ports.balanced().map(|slot| slot.of(&member.name)))

@@ -49,6 +49,7 @@ pub(crate) async fn define(
         balancers,
         builder,
         domains,
+        behind,
         person,
     } = body;
     let layout = Layout { port, second_port, persist, kind, separate_files };
@@ -61,6 +62,7 @@ pub(crate) async fn define(
             balancers,
             builder,
             domains,
+            behind,
             person,
         },
     )

@@ -36,6 +36,10 @@ pub struct Assignment {
     pub held: Option<HeldPermit>,
     /// Whether any node reads the balancers in front of the group.
     pub watched: bool,
+    /// Whether that is the server's own nginx, with an outer balancer in front of it that nobody reads.
+    pub is_behind: bool,
+    /// Whether a person has agreed that an update of the group's only server stops its service.
+    pub may_be_down: bool,
     /// Whether the node's configuration has hooks that change the traffic to the service. The log does not know this.
     pub has_hooks: bool,
     /// Whether the node's configuration gives the service a port, at which its connections can be counted.

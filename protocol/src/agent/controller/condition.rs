@@ -29,6 +29,9 @@ impl ServiceController {
             foreign_port: self.active.foreign_port.clone(),
             notes: self.notes.clone(),
             is_half_given_back: self.is_half_given_back,
+            is_checked_as_whole: self.is_checked_as_whole
+                && !self.assignment.watched
+                && !self.assignment.has_hooks,
             files: self.files.clone(),
             has_hooks: self.assignment.has_hooks,
             settings: self.settings_report(),

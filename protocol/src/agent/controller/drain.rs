@@ -9,6 +9,7 @@ use crate::agent::balancer::{AgentLink, Traffic};
 use crate::agent::report::WAITS_FOR_CONNECTIONS;
 use crate::agent::service::Connections;
 use crate::baton_toml::service::{DRAIN_TIMEOUT, OnTimeout, ServiceSpec};
+use crate::behind::{HEALTH_PATH, LEAVES_WITHIN};
 use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
@@ -38,6 +39,11 @@ const WAIT_NAMED_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) fn balancer_delay(spec: Option<&ServiceSpec>) -> Duration {
     spec.map_or(Duration::ZERO, |spec| spec.drain.balancer_delay)
+}
+
+/// Returns the time that a balancer which no node reads needs to take a server back.
+pub(super) fn return_delay(spec: Option<&ServiceSpec>) -> Duration {
+    spec.and_then(|it| it.drain.return_delay).unwrap_or(balancer_delay(spec))
 }
 
 /// Drain of one instance.
@@ -76,7 +82,7 @@ pub(super) enum Obstacle {
     Hook,
     /// A balancer is seen to send.
     Balancer,
-    /// New connections keep arriving from a balancer that no node reads.
+    /// New connections or requests keep arriving from a balancer that no node reads.
     Arrivals,
 }
 
@@ -132,7 +138,7 @@ impl Drain {
     }
 
     /// Judges the open connections of an instance to which the balancers have stopped sending. `requests` are those that
-    /// the balancers count on the instance and on their way there, if a node reads them. With `counts_arrivals`, new connections are taken for
+    /// the balancers count on the instance and on their way there, if a node reads them. With `counts_arrivals`, new connections and requests are taken for
     /// those of a balancer.
     fn judge_connections(
         &mut self,
@@ -147,8 +153,11 @@ impl Drain {
         let open = self.connections.map(|count| count.open).into_iter().chain(sessions).min();
         let open = open.map(|open| open.saturating_add(waiting.unwrap_or(0)));
         let newest = self.connections.and_then(|count| count.newest);
-        let has_arrival = counts_arrivals && newest.is_some_and(|age| age < ARRIVAL_AGE_MAX);
-        if open == Some(0) || mutant::active(Mutant::ConnectionsCutShort) {
+        let is_recent =
+            |age: Option<Duration>| counts_arrivals && age.is_some_and(|it| it < ARRIVAL_AGE_MAX);
+        let has_request = is_recent(self.connections.and_then(|count| count.last_request));
+        let has_arrival = has_request || is_recent(newest);
+        if open == Some(0) && !has_request || mutant::active(Mutant::ConnectionsCutShort) {
             Progress::Ended { left_open: 0 }
         } else if now < until || (has_arrival && now < until.after(ARRIVALS_END_WITHIN)) {
             Progress::AwaitsConnections(timeout)
@@ -213,7 +222,19 @@ impl ServiceController {
         let spec = instance.spec(at.library);
         let timeout = self.drain_timeout(instance, at);
         // The delay describes the balancer, so a release that corrects it must not wait for the deployment after its own.
-        let blind_wait = self.blind_wait(spec).max(balancer_delay(self.spec(at.library)));
+        let mut blind_wait = self.blind_wait(spec).max(balancer_delay(self.spec(at.library)));
+        // The own nginx goes on sending to the last instance, until the outer balancer has taken the whole server out.
+        let is_last = self.assignment.is_behind
+            && instance.slot == self.active.slot
+            && !instance.process.is_failing();
+        if is_last && balancer_delay(spec).max(balancer_delay(self.spec(at.library))).is_zero() {
+            blind_wait = LEAVES_WITHIN;
+        }
+        if self.assignment.may_be_down
+            && let Some(count) = &mut drain.connections
+        {
+            count.last_request = None;
+        }
         let is_unread_over = at.now >= drain.since.max(instance.told_at).after(blind_wait);
         // The port of files is that of a web server, whose connections may be for other sites.
         let has_port = self.assignment.has_port && !spec.is_some_and(|it| it.is_files);
@@ -229,29 +250,32 @@ impl ServiceController {
                 _ => Progress::AwaitsBalancers,
             }
         };
-        drain.progress = match self.traffic(instance, at.now) {
-            _ if self.awaits_hook(instance, TrafficHook::BeforeDrain) => obstructed(Obstacle::Hook),
-            Traffic::Everywhere | Traffic::Somewhere | Traffic::Sticky => {
-                obstructed(Obstacle::Balancer)
-            }
-            Traffic::Nowhere { sessions, waiting } => {
-                drain.judge_connections(at.now, timeout, Some((sessions, waiting)), false)
-            }
-            Traffic::Unknown | Traffic::Unread(()) if !is_unread_over => {
-                drain.connections = None;
-                Progress::AwaitsBalancers
-            }
-            Traffic::Unknown | Traffic::Unread(()) if is_counted => {
-                // The probes and health checks of a service that hangs stay open, and must not keep it from being replaced.
-                // Nor must a balancer whose node is silent keep the users on a bad release.
-                let goes_back =
-                    self.assignment.watched && self.moving_under().is_some_and(|it| it.goes_back);
-                let counts_arrivals =
-                    !timeout.is_zero() && !instance.process.is_failing() && !goes_back;
-                drain.judge_connections(at.now, timeout, None, counts_arrivals)
-            }
-            Traffic::Unknown | Traffic::Unread(()) => Progress::Ended { left_open: 0 },
-        };
+        drain.progress =
+            match if is_last { Traffic::Unread(()) } else { self.traffic(instance, at.now) } {
+                _ if self.awaits_hook(instance, TrafficHook::BeforeDrain) => {
+                    obstructed(Obstacle::Hook)
+                }
+                Traffic::Everywhere | Traffic::Somewhere | Traffic::Sticky => {
+                    obstructed(Obstacle::Balancer)
+                }
+                Traffic::Nowhere { sessions, waiting } => {
+                    drain.judge_connections(at.now, timeout, Some((sessions, waiting)), false)
+                }
+                Traffic::Unknown | Traffic::Unread(()) if !is_unread_over => {
+                    drain.connections = None;
+                    Progress::AwaitsBalancers
+                }
+                Traffic::Unknown | Traffic::Unread(()) if is_counted => {
+                    // The probes and health checks of a service that hangs stay open, and must not keep it from being replaced.
+                    // Nor must a balancer whose node is silent keep the users on a bad release.
+                    let goes_back = self.assignment.watched
+                        && self.moving_under().is_some_and(|it| it.goes_back);
+                    let counts_arrivals =
+                        !timeout.is_zero() && !instance.process.is_failing() && !goes_back;
+                    drain.judge_connections(at.now, timeout, None, counts_arrivals)
+                }
+                Traffic::Unknown | Traffic::Unread(()) => Progress::Ended { left_open: 0 },
+            };
         drain
     }
 
@@ -271,10 +295,15 @@ impl ServiceController {
             (Obstacle::Hook, _) => instance
                 .hook_error()
                 .unwrap_or_else(|| "the hook before_drain has not ended".to_owned()),
-            (Obstacle::Arrivals, _) => "new connections keep arriving, so a balancer that no node reads still sends to this \
-                 server. Let it follow the node's health check or hooks. To stop the service regardless, deploy a release \
-                 with timeout = \"0s\" under [drain]"
-                .to_owned(),
+            (Obstacle::Arrivals, _) if self.assignment.is_behind => format!(
+                "new connections keep arriving, so the outer balancer still sends to this server. Let it check {HEALTH_PATH}, and \
+                 set balancer_delay under [drain] to the time that it needs"
+            ),
+            (Obstacle::Arrivals, _) => format!(
+                "new connections keep arriving, or requests on open ones, so a balancer that no node reads still sends to this \
+                 server. Let it check the health path, /{group} on port 7401, or use hooks. To stop the service regardless, deploy \
+                 a release with timeout = \"0s\" under [drain]"
+            ),
             (Obstacle::Balancer, AgentLink::Works) => "the balancer still sends".to_owned(),
             (Obstacle::Balancer, AgentLink::Unreachable) => "the balancer still sends, because it cannot connect to the \
                  agent-check of this server: open its port (7401, or `agent_check` in the node's config)"

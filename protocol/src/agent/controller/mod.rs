@@ -124,6 +124,8 @@ pub struct ServiceController {
     /// Notes on users' files, with the rollout in which they were made.
     notes: Option<(RolloutId, Vec<String>)>,
     is_half_given_back: bool,
+    /// Whether a balancer asks only for the whole server, and so cannot tell the slots apart.
+    is_checked_as_whole: bool,
     files: FilesReport,
     visits: Visits,
     /// End of the time that the process which was started last has to get ready.
@@ -176,6 +178,7 @@ impl ServiceController {
             crashes: None,
             notes: None,
             is_half_given_back: false,
+            is_checked_as_whole: false,
             files: FilesReport::default(),
             visits: Visits::default(),
             starts_until: Instant::ZERO,
@@ -239,6 +242,7 @@ impl ServiceController {
             }
             (_, ServiceEvent::Visited(number, tour)) => self.visited(at, slot, *number, tour),
             (_, ServiceEvent::Note(note)) => self.note(note),
+            (_, ServiceEvent::CheckedAsWhole(is_so)) => self.is_checked_as_whole = *is_so,
             (_, ServiceEvent::HalfGivenBack(is_so)) => self.is_half_given_back = *is_so,
             (_, ServiceEvent::StartedWith(_) | ServiceEvent::Overrides(_)) => {
                 self.recall(slot, event)

@@ -11,7 +11,7 @@ use crate::id::ReleaseId;
 use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
-use super::drain::balancer_delay;
+use super::drain::return_delay;
 use super::output::{Balance, ServiceAction, TrafficHook};
 use super::state::ServiceState;
 use super::timing::{REPEAT, probe_time};
@@ -79,7 +79,7 @@ impl ServiceController {
         }
     }
 
-    /// Returns when a service that is ready since `ready` is proven. If no node reads the balancer, `balancer_delay`
+    /// Returns when a service that is ready since `ready` is proven. If no node reads the balancer, `return_delay`
     /// must have passed since it was told to send: a service whose drain was called off has been ready all along.
     pub(super) fn proven_at(&self, ready: Instant, spec: Option<&ServiceSpec>) -> Instant {
         let healthy = ready.max(self.active.visitor.passed_at()).after(self.assignment.min_healthy);
@@ -89,7 +89,7 @@ impl ServiceController {
         if self.assignment.watched && !is_unread {
             return healthy;
         }
-        healthy.max(ready.max(self.active.told_at).after(balancer_delay(spec)))
+        healthy.max(ready.max(self.active.told_at).after(return_delay(spec)))
     }
 
     /// Whether all balancers that are read send to the service again, and its hook has put it into use.

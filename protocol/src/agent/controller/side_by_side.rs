@@ -114,11 +114,19 @@ impl ServiceController {
     }
 
     fn lack_of_balancer(&self) -> String {
-        format!(
-            "no balancer is known that would send the users to its second_port. On HAProxy's server, run: baton lb haproxy \
-             -g {} --apply /etc/haproxy/haproxy.cfg. For nginx: baton lb nginx. Other balancers need hooks or a balancer_delay",
-            self.group
-        )
+        let group = &self.group;
+        let own = format!(
+            "let each server have its own nginx: baton group create {group} --behind ADDRESS_OF_THE_BALANCER"
+        );
+        match self.is_checked_as_whole {
+            true => format!(
+                "its balancer checks the whole server, and so cannot send the users to its second_port. For two slots, {own}"
+            ),
+            false => format!(
+                "no balancer is known that would send the users to its second_port. On HAProxy's server, run: baton lb haproxy \
+                 -g {group} --apply /etc/haproxy/haproxy.cfg. For nginx: baton lb nginx. For other balancers, {own}"
+            ),
+        }
     }
 
     /// Returns whether the spare has been ready on `release` for `min_healthy`.

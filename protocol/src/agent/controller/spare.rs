@@ -78,7 +78,7 @@ impl ServiceController {
             && !mutant::active(Mutant::SwitchInOneStep);
         let makes_room = matches!(self.state, ServiceState::Preparing { cleared: false, .. });
         at.incarnation.is_some()
-            && (makes_room || !(is_next || overlaps))
+            && (makes_room || !(is_next || overlaps || self.rest_of_canary().is_some()))
             && self.has_active_taken_over(at)
     }
 
@@ -209,7 +209,7 @@ impl ServiceController {
     /// Returns whether a permit has nothing left to do in the spare slot.
     pub(super) fn is_spare_settled(&self, now: Instant) -> bool {
         let SpareState::Idle { since } = self.spare_state else {
-            return self.assignment.side_by_side.is_none();
+            return self.assignment.side_by_side.is_none() || self.rest_of_canary().is_some();
         };
         // On a shared socket, the old instance may have answered all earlier probes.
         let is_probed =

@@ -39,7 +39,7 @@ impl ServiceController {
     pub(super) fn is_balanced(&self, library: &ReleaseManager) -> bool {
         self.assignment.watched
             || self.assignment.has_hooks
-            || !balancer_delay(self.spec(library)).is_zero()
+            || !balancer_delay(self.spec(library)).is_zero() && !self.is_checked_as_whole
     }
 
     /// Handles a traffic update from the leader.

@@ -1,9 +1,10 @@
 //! Weight of the service in its balancers: full, unless the service is a canary.
 
-use crate::fleet::canary::Weight;
+use crate::fleet::canary::{CanaryStage, Weight};
 use crate::mutant::{self, Mutant};
 
 use super::output::ServiceAction;
+use super::spare::SpareState;
 use super::{Context, ServiceController};
 
 impl ServiceController {
@@ -18,7 +19,22 @@ impl ServiceController {
     pub(super) fn follow_weight(&mut self, at: Context<'_>) {
         if at.incarnation.is_some() {
             self.set_weight(self.assigned_weight());
+            if let Some(rest) = self.rest_of_canary().filter(|it| *it != self.spare.weight) {
+                self.spare.weight = rest;
+                self.outputs.push_back(self.spare.action(ServiceAction::SetWeight(rest)));
+            }
         }
+    }
+
+    /// Returns the weight with which the spare serves those users of this server that the canary in the active slot is not to get.
+    pub(super) fn rest_of_canary(&self) -> Option<Weight> {
+        let is_stable = |stage: &CanaryStage| {
+            self.spare.process.release() == Some(stage.stable) && !self.spare.process.is_failing()
+        };
+        let rest = self.assignment.canary.filter(is_stable)?.rest;
+        rest.filter(|_| {
+            self.spare_state == SpareState::InUse && self.assigned_weight() < Weight::FULL
+        })
     }
 
     /// Returns the weight of the release that runs, or is about to.

@@ -1,10 +1,13 @@
 //! Withdrawal of a service from its balancers for the time of maintenance. The service itself goes on running.
 
+use core::time::Duration;
+
 use crate::agent::report::Condition;
+use crate::behind::RETURNS_WITHIN;
 use crate::fleet::group::Standing;
 use crate::time::Instant;
 
-use super::drain::{CHECK_EVERY, Drain, Progress};
+use super::drain::{CHECK_EVERY, Drain, Progress, return_delay};
 use super::output::{Balance, ServiceAction};
 use super::state::{AfterRecording, ServiceState};
 use super::{Context, ServiceController};
@@ -56,12 +59,17 @@ impl ServiceController {
     }
 
     /// Returns whether the service is proven ready, and used by its balancers again. A service that does not count for
-    /// its group is not waited for.
-    pub fn is_restored(&self, at: Context<'_>) -> bool {
+    /// its group is not waited for. `was_withdrawn` says whether the maintenance has taken the services out.
+    pub fn is_restored(&self, at: Context<'_>, was_withdrawn: bool) -> bool {
         let spec = self.active.spec(at.library);
         // A service that has run all along may be about to restart, so only the time since its return counts.
         let ready = self.installed_ready_since().map(|ready| ready.max(self.active.told_at));
-        let proven = ready.is_some_and(|ready| at.now >= self.proven_at(ready, spec));
+        let proven = ready.is_some_and(|ready| {
+            at.now >= self.proven_at(ready, spec)
+                && !(was_withdrawn
+                    && self.assignment.is_behind
+                    && at.now < ready.after(self.time_to_return(at)))
+        });
         // A server that has missed a switch shifts as it returns. Its balancers know nothing of the new slot yet.
         let is_shifting = self.state == ServiceState::Recording(AfterRecording::Shift);
         let is_used = self.usage == Usage::InUse
@@ -72,6 +80,16 @@ impl ServiceController {
         // An absent server counts again as soon as the leader hears of it.
         matches!(self.assignment.standing, Standing::New | Standing::Quarantined)
             || (proven && is_used)
+    }
+
+    /// Returns the time that a balancer which no node reads needs to take this server back.
+    pub fn time_to_return(&self, at: Context<'_>) -> Duration {
+        let spec = self.active.spec(at.library);
+        match (self.assignment.is_behind, self.assignment.watched) {
+            (true, _) => spec.and_then(|it| it.drain.return_delay).unwrap_or(RETURNS_WITHIN),
+            (false, true) => Duration::ZERO,
+            (false, false) => return_delay(spec),
+        }
     }
 
     /// Returns the drain for maintenance, unless it has ended.

@@ -140,6 +140,8 @@ impl Holder {
                 attempt: None,
                 held: None,
                 watched: false,
+                is_behind: false,
+                may_be_down: false,
                 has_hooks: false,
                 target: None,
                 persist: Vec::new(),
@@ -272,7 +274,8 @@ impl Holder {
 
     /// Reports open connections. The newest one may have come this many seconds ago, during the drain.
     pub(super) fn counts(&mut self, open: u32, newest: Option<u64>) {
-        let count = Connections { open, newest: newest.map(Duration::from_secs) };
+        let count =
+            Connections { open, newest: newest.map(Duration::from_secs), last_request: None };
         self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Connections(count)));
     }
 

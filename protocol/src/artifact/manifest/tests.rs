@@ -52,6 +52,7 @@ fn sample() -> Manifest {
             listen: Some("127.0.0.1:${port}".into()),
             timeout: Duration::from_secs(30),
             balancer_delay: Duration::from_millis(2500),
+            return_delay: None,
             on_timeout: Default::default(),
         },
         tasks: Vec::new(),

@@ -26,6 +26,7 @@ impl ServiceSpec {
             ("ready.deadline", self.ready.deadline),
             ("drain.timeout", self.drain.timeout),
             ("drain.balancer_delay", self.drain.balancer_delay),
+            ("drain.return_delay", self.drain.return_delay.unwrap_or_default()),
         ];
         let tasks = self.tasks.iter().map(|task| ("task.timeout", task.timeout));
         if self.tasks.len() > TASKS_MAX {

@@ -156,6 +156,7 @@ struct RawDrain {
     listen: Option<String>,
     timeout: Option<String>,
     balancer_delay: Option<String>,
+    return_delay: Option<String>,
     #[serde(default, deserialize_with = "values::choice")]
     on_timeout: OnTimeout,
 }
@@ -220,7 +221,7 @@ const SECTIONS: [(&str, &[&str]); 11] = [
             "timeout", "deadline", "pages",
         ],
     ),
-    ("drain", &["listen", "timeout", "on_timeout", "balancer_delay"]),
+    ("drain", &["listen", "timeout", "on_timeout", "balancer_delay", "return_delay"]),
     ("task", &["name", "command", "when", "each_server", "timeout"]),
     ("job", &["name", "schedule", "command", "timeout"]),
     (
@@ -478,6 +479,10 @@ fn drain_of(raw: RawDrain) -> Result<Drain, SpecError> {
         timeout: span("drain.timeout", raw.timeout, DRAIN_TIMEOUT)?,
         balancer_delay: span("drain.balancer_delay", raw.balancer_delay, Duration::ZERO)?,
         on_timeout: raw.on_timeout,
+        return_delay: raw
+            .return_delay
+            .map(|it| span("drain.return_delay", Some(it), Duration::ZERO))
+            .transpose()?,
     })
 }
 

@@ -133,6 +133,7 @@ fn the_example_names_every_key_and_says_the_defaults() {
         "#socket",
         "#pages",
         "#listen",
+        "#return_delay",
         "#stop_signal",
     ];
     let live = |line: &str| match is_key(line) && !others.iter().any(|it| line.starts_with(it)) {

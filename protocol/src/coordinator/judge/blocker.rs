@@ -60,7 +60,9 @@ impl<'a> RolloutEvaluation<'a> {
             .or_else(|| self.out_of_reach())
             .or_else(|| self.fleet.blue_green_obstacle(self.name, self.group))
             .or_else(|| self.last_serving(behind))
-            .or_else(|| self.out_of_service())
+            .or_else(|| {
+                Some(self.last_in_zone(behind).unwrap_or_default() + &self.out_of_service()?)
+            })
             .or_else(|| self.wrong_share(behind))
             .or_else(|| self.missing_assets())
             .or_else(|| {
@@ -225,6 +227,14 @@ impl<'a> RolloutEvaluation<'a> {
             "{out}; {advice}: baton server quarantine {} -g {name}{wider}",
             self.called(first)
         ))
+    }
+
+    /// Returns the beginning of a reason if a server has to stay for its zone.
+    fn last_in_zone(self, behind: &BTreeSet<NodeId>) -> Option<String> {
+        let budget = DisruptionBudget::around(self.now, self.fleet, self.evidence, self.name);
+        behind.iter().find_map(|node| {
+            Some(self.fleet.last_in_zone(*node, self.name, budget.emptied_zone(*node)?) + ", as ")
+        })
     }
 
     /// Names members for which another of their groups has no room, which matters only below the fourth level.

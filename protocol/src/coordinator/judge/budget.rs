@@ -7,12 +7,13 @@ use crate::fleet::Fleet;
 use crate::fleet::cap::Allowance;
 use crate::fleet::group::Group;
 use crate::fleet::permit::PermitKind;
-use crate::id::{GroupName, NodeId};
+use crate::id::{GroupName, NodeId, ZoneName};
 use crate::time::Instant;
 
 /// Members out of service in all groups that a judgment affects, updated with each grant.
 #[derive(Debug)]
 pub(super) struct DisruptionBudget<'a> {
+    fleet: &'a Fleet,
     groups: BTreeMap<&'a GroupName, Out<'a>>,
 }
 
@@ -45,12 +46,20 @@ impl<'a> DisruptionBudget<'a> {
             *it == name || (fleet.counts_in(Some(name), it) && shares(group))
         });
         let out = touched.map(|(name, group)| (name, Out::of(now, fleet, evidence, name, group)));
-        Self { groups: out.collect() }
+        Self { fleet, groups: out.collect() }
     }
 
     /// Whether the caps of all groups that count `node` allow a permit of `kind` for it.
     pub(super) fn admits(&self, node: NodeId, kind: PermitKind) -> bool {
         self.holding(node).all(|(_, out)| out.admits(node, kind))
+            && (kind == PermitKind::Repair || self.emptied_zone(node).is_none())
+    }
+
+    /// Returns the zone that cannot do without `node` now.
+    pub(super) fn emptied_zone(&self, node: NodeId) -> Option<&'a ZoneName> {
+        self.holding(node).find_map(|(_, out)| {
+            self.fleet.emptied_zone((out.group, true), (&out.disrupted, &out.unavailable), node)
+        })
     }
 
     /// Records that `node` gets a permit.

@@ -353,11 +353,15 @@ impl<'a> RolloutEvaluation<'a> {
         }
         let wanted = wanted.min(self.repairs_max(target));
         let mut budget = DisruptionBudget::around(self.now, self.fleet, self.evidence, self.name);
-        for (node, kind) in self.candidates(behind, target) {
+        let candidates = self.candidates(behind, target);
+        let Some((first, _)) = candidates.first() else { return decision };
+        let in_turn = self.fleet.in_turn(self.group, behind, &self.holders(), *first);
+        for (node, kind) in candidates {
             if decision.grants.len() >= wanted {
                 break;
             }
-            if !budget.admits(node, kind) {
+            let has_users = !self.evidence.serves_nobody(self.now, self.fleet, self.name, node);
+            if has_users && !in_turn.contains(&node) || !budget.admits(node, kind) {
                 continue;
             }
             if kind == PermitKind::Restart {
@@ -547,7 +551,13 @@ pub fn evidence_allows(now: Instant, fleet: &Fleet, evidence: &Evidence, permit:
     fleet.groups_of_permit(permit.node, permit.group()).all(|(name, group)| {
         let Ok(allowance) = fleet.allowance(group, permit.step().is_some()) else { return false };
         let disrupted = &fleet.disrupted(name, group) - &holders(&mut fleet.permits_in(name));
-        let out = &disrupted | &evidence.unavailable(now, fleet, name, group);
-        allowance.admits(PermitKind::Restart, (&disrupted, &out), permit.node)
+        let unavailable = evidence.unavailable(now, fleet, name, group);
+        allowance.admits(
+            PermitKind::Restart,
+            (&disrupted, &(&disrupted | &unavailable)),
+            permit.node,
+        ) && fleet
+            .emptied_zone((group, permit.step().is_some()), (&disrupted, &unavailable), permit.node)
+            .is_none()
     })
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::behind::Behind;
 use crate::codec::Field;
 use crate::domain::Domain;
 use crate::fleet::Fleet;
@@ -28,6 +29,9 @@ pub struct Definition {
     /// Domains; `None` if nobody has named any. Those of an order replace the earlier ones.
     #[serde(default, with = "Field::<5>")]
     pub domains: Option<Domains>,
+    /// Outer balancer, if each server has its own nginx. That of an order replaces the earlier one.
+    #[serde(default, with = "Field::<5>")]
+    pub behind: Option<Behind>,
 }
 
 /// Domains for which a person's command sets up each balancer. No daemon takes one from here, because that takes the rights of root.
@@ -148,7 +152,29 @@ impl Definition {
     }
 
     pub(super) fn without_servers(&self) -> Self {
-        Self { layout: self.layout.clone(), domains: self.domains.clone(), ..Self::default() }
+        Self {
+            layout: self.layout.clone(),
+            domains: self.domains.clone(),
+            behind: self.behind.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Checks that the other parts fit an outer balancer, if there is one.
+    ///
+    /// # Errors
+    /// They do not, for the returned reason.
+    pub fn check_behind(&self) -> Result<(), String> {
+        let Some(behind) = &self.behind else { return Ok(()) };
+        if !self.balancers.is_empty()
+            || self.domains.as_ref().is_some_and(|it| !it.names.is_empty())
+        {
+            return Err("with --behind, your own balancer has the domain and sends to the servers. It does not go with --balancer or --domain".to_owned());
+        }
+        if self.layout.kind.is_some_and(GroupKind::is_site) {
+            return Err("the nginx of a site keeps its port open in a deployment, and needs no --behind. Let your balancer send to --port".to_owned());
+        }
+        behind.check([self.layout.port, self.layout.second_port])
     }
 
     fn and(mut self, added: &Self) -> Self {
@@ -159,6 +185,7 @@ impl Definition {
         self.layout.separate_files = added.layout.separate_files.or(self.layout.separate_files);
         self.builder = added.builder.or(self.builder);
         self.domains = added.domains.clone().or(self.domains);
+        self.behind = added.behind.clone().or(self.behind);
         self.servers.extend(&added.servers);
         self.balancers.extend(&added.balancers);
         self
@@ -225,6 +252,16 @@ impl Fleet {
         let before = group.and_then(|it| it.settings.definition.clone()).unwrap_or_default();
         let definition = before.clone().and(added);
         definition.layout.check().map_err(Refusal::Order)?;
+        definition.check_behind().map_err(Refusal::Order)?;
+        if let Some(watcher) = group
+            .and_then(|it| it.watchers.first())
+            .filter(|_| before.behind.is_none() && added.behind.is_some())
+        {
+            return Err(Refusal::Order(format!(
+                "{name} has its balancer on {}, and needs no --behind",
+                self.called(*watcher)
+            )));
+        }
         if definition.balancers.len() > WATCHERS_MAX {
             return Err(Refusal::Limit(format!("a group has at most {WATCHERS_MAX} balancers")));
         }
@@ -283,7 +320,11 @@ impl Fleet {
 
     /// Refuses a port that another defined group has on one of the servers.
     fn check_ports_free(&self, name: &GroupName, definition: &Definition) -> Result<(), Refusal> {
-        let ports = |it: &Definition| it.layout.port.into_iter().chain(it.layout.second_port);
+        let ports = |it: &Definition| {
+            [it.layout.port, it.layout.second_port, it.behind.as_ref().map(|it| it.port)]
+                .into_iter()
+                .flatten()
+        };
         let others = self.groups.iter().filter(|(other, _)| *other != name);
         for (other, theirs) in
             others.filter_map(|(name, it)| Some((name, it.settings.definition.as_ref()?)))

@@ -59,7 +59,7 @@ fn commands_and_the_state_keep_their_form() {
     let mut mesh = Mesh::new(5, "1");
     let (group, person) = (mesh.group.clone(), "ann".to_owned());
     let addresses = vec!["n1.example:7400".parse().unwrap()];
-    mesh.ok(1, Command::Describe { addresses, incarnation: Incarnation(1) });
+    mesh.ok(1, Command::Describe { addresses, incarnation: Incarnation(1), zone: None });
     mesh.ok(1, Command::AllotVoter { node: node(2) });
     mesh.ok(5, Command::Live { incarnation: Incarnation(2) });
     let incarnation = Incarnation(2);

@@ -1,0 +1,62 @@
+//! Options `--behind` and `--front-port`.
+
+use baton_api::exit::Failed;
+use baton_protocol::behind::{Behind, HEALTH_PATH, Network};
+
+/// Port of the own nginx, unless a person names another.
+const FRONT_PORT: u16 = 80;
+
+/// Options for a group whose users come through a balancer that baton cannot read.
+#[derive(Debug, Default, clap::Args)]
+pub struct BehindOptions {
+    /// Addresses or networks from which a cloud's balancer, Caddy or the like connects, separated by commas. Each server then gets its own nginx in
+    /// front of two slots, and that balancer sees no deployment.
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_network)]
+    behind: Vec<Typed>,
+    /// Port at which that nginx takes the balancer's requests [default: 80].
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    front_port: Option<u16>,
+}
+
+/// Value of `--behind`; `None` for the word none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Typed(Option<Network>);
+
+fn parse_network(text: &str) -> Result<Typed, String> {
+    match text.trim_matches([' ', '\t']) {
+        none if none.eq_ignore_ascii_case("none") => Ok(Typed(None)),
+        network => network.parse().map(|it| Typed(Some(it))),
+    }
+}
+
+impl BehindOptions {
+    /// Returns whether any of the options is given.
+    pub fn are_given(&self) -> bool {
+        !self.behind.is_empty() || self.front_port.is_some()
+    }
+
+    /// Returns the outer balancer after these options.
+    pub fn applied_to(&self, before: Option<&Behind>) -> Result<Option<Behind>, Failed> {
+        let networks = match before {
+            _ if self.behind == [Typed(None)] => return Ok(None),
+            _ if !self.behind.is_empty() => self.behind.iter().filter_map(|it| it.0).collect(),
+            Some(before) => before.networks.clone(),
+            None if self.front_port.is_some() => {
+                return Err(Failed::refused("--front-port needs --behind"));
+            }
+            None => return Ok(None),
+        };
+        Ok(Some(Behind {
+            networks,
+            port: self.front_port.or(before.map(|it| it.port)).unwrap_or(FRONT_PORT),
+        }))
+    }
+}
+
+/// Returns what a person has to set in the outer balancer.
+pub fn next_step(behind: &Behind) -> String {
+    format!(
+        "let your balancer send to port {} of each server by HTTP, and check {HEALTH_PATH} there",
+        behind.port
+    )
+}

@@ -1,0 +1,52 @@
+//! Texts for an nginx that serves only its own server, behind an outer balancer.
+
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+
+use baton_protocol::behind::{Behind, HEALTH_PATH};
+use baton_protocol::id::GroupName;
+
+use super::files::own_upstream;
+
+/// Values of headers that differ from those of a first balancer, with `@` for the beginning of the group's variables. nginx has
+/// put the client's address in place of that of the outer balancer by then.
+pub(super) const HEADERS: [(&str, &str); 2] =
+    [("X-Forwarded-Proto", "$@_scheme"), ("X-Forwarded-For", "$remote_addr")];
+
+/// Headers that some frameworks prefer to these, and that an outer balancer may pass on from the client.
+pub(super) const DROPPED: [&str; 4] =
+    ["Forwarded", "X-Forwarded-Ssl", "X-Forwarded-Scheme", "X-Forwarded-Port"];
+
+/// Location that passes a health check to the service. No user gets there.
+pub(super) const CHECK_OF_SERVICE: &str = "@baton-service";
+
+/// Returns the lines for the block `http`. `prefix` is the beginning of the group's variables.
+pub(super) fn variables(prefix: &str, behind: &Behind) -> String {
+    let networks = String::from_iter(behind.networks.iter().map(|it| format!("{it} 1; ")));
+    format!(
+        "geo $realip_remote_addr ${prefix}_outer {{ default 0; {networks}}}\n\
+         map ${prefix}_outer$http_x_forwarded_proto ${prefix}_scheme {{ default http; ~*^1https$ https; }}\n"
+    )
+}
+
+/// Returns the lines of the site, apart from its `listen` and its main location.
+///
+/// The node's `agent` answers the health path. While no daemon runs, any answer of the service but a 5xx will do, because requests must not
+/// depend on the daemon.
+pub(super) fn lines(group: &GroupName, behind: &Behind, agent: Option<SocketAddr>) -> String {
+    let mut text = String::new();
+    for network in &behind.networks {
+        let _ = write!(text, "set_real_ip_from {network};\n    ");
+    }
+    let ask = agent
+        .map_or_else(|| "return 502".to_owned(), |it| format!("proxy_pass http://{it}/{group}"));
+    format!(
+        "{text}real_ip_header X-Forwarded-For;\n    real_ip_recursive on;\n    absolute_redirect off;\n    \
+         location = {HEALTH_PATH} {{\n        access_log off;\n        {ask};\n        proxy_method GET;\n        proxy_connect_timeout 1s;\n        \
+         proxy_read_timeout 1s;\n        proxy_intercept_errors off;\n        recursive_error_pages on;\n        error_page 502 504 = {CHECK_OF_SERVICE};\n    }}\n    \
+         location {CHECK_OF_SERVICE} {{\n        access_log off;\n        proxy_pass http://{};\n        proxy_intercept_errors on;\n        \
+         error_page 301 302 303 307 308 400 401 403 404 405 = @baton-alive;\n    }}\n    \
+         location @baton-alive {{ access_log off; return 200; }}",
+        own_upstream(group)
+    )
+}

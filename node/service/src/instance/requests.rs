@@ -1,0 +1,201 @@
+//! Requests of users that reach a draining service, also on connections that stay open.
+//!
+//! The kernel copies the first packet of each request in plain HTTP/1 to a packet socket. Nothing of it is kept but its time. Counters
+//! of bytes would not do, because they also grow on a WebSocket.
+
+use std::collections::HashMap;
+use std::io::{self, Read as _};
+use std::net::{IpAddr, SocketAddr};
+
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use tokio::time::Instant;
+
+/// Bytes of a packet that are copied.
+const PACKET_BYTES_MAX: u16 = 2048;
+
+/// Packets that are read at one look. The kernel drops what does not fit its buffer.
+const PACKETS_MAX: usize = 256;
+
+/// Connections whose last request is remembered.
+const CONNECTIONS_MAX: usize = 4096;
+
+/// Beginnings of requests.
+const METHODS: [&[u8; 4]; 7] = [b"GET ", b"HEAD", b"OPTI", b"POST", b"PUT ", b"PATC", b"DELE"];
+
+/// Headers that a balancer adds to the requests of users, and not to its checks.
+const FORWARDED: [&str; 3] = ["\nx-forwarded-for:", "\nforwarded:", "\nx-real-ip:"];
+
+/// Watch over the requests to one address.
+#[derive(Debug)]
+pub(super) struct Requests {
+    socket: Option<Socket>,
+    listen: SocketAddr,
+    /// Paths that probes and collectors of metrics ask for.
+    routine: Vec<String>,
+    /// Sequence number of the last request on each connection.
+    earlier: HashMap<SocketAddr, u32>,
+    last: Option<Instant>,
+}
+
+impl Requests {
+    /// Begins to watch. This needs the capability `CAP_NET_RAW`.
+    pub(super) fn watch(listen: SocketAddr, ready_path: Option<String>) -> io::Result<Self> {
+        let all =
+            Protocol::from(i32::from(u16::try_from(libc::ETH_P_ALL).unwrap_or_default().to_be()));
+        let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(all))?;
+        socket.attach_filter(&filter(listen.port()))?;
+        let routine = ready_path.into_iter().chain(["/metrics".to_owned()]).collect();
+        Ok(Self { socket: Some(socket), listen, routine, earlier: HashMap::new(), last: None })
+    }
+
+    /// Reads the packets that have come, and returns the time of the last request of a user.
+    pub(super) fn last(&mut self, now: Instant) -> Option<Instant> {
+        let mut buffer = [0; PACKET_BYTES_MAX as usize];
+        for _ in 0..PACKETS_MAX {
+            let Some(Ok(length)) = self.socket.as_ref().map(|mut it| it.read(&mut buffer)) else {
+                break;
+            };
+            if buffer.get(..length).and_then(Segment::of).is_some_and(|it| self.is_of_user(&it)) {
+                self.last = Some(now);
+            }
+        }
+        self.last
+    }
+
+    /// A check reads, has no client behind it, and comes on a connection of its own.
+    fn is_of_user(&mut self, segment: &Segment<'_>) -> bool {
+        let (to, listen) = (segment.to, self.listen);
+        let is_here =
+            to.port() == listen.port() && (listen.ip().is_unspecified() || listen.ip() == to.ip());
+        let head = String::from_utf8_lossy(segment.data);
+        let mut words = head.lines().next().unwrap_or_default().split(' ');
+        let (Some(method), Some(path)) =
+            (words.next(), words.next().filter(|it| is_here && it.starts_with('/')))
+        else {
+            return false;
+        };
+        if self.earlier.len() >= CONNECTIONS_MAX {
+            self.earlier.clear();
+        }
+        // A later connection from the same port has quite another number.
+        let earlier = self.earlier.entry(segment.from).or_insert(segment.sequence);
+        let is_kept = (1..1 << 20).contains(&segment.sequence.wrapping_sub(*earlier));
+        *earlier = segment.sequence;
+        let small = head.to_ascii_lowercase();
+        FORWARDED.iter().any(|it| small.contains(it))
+            && !self.routine.iter().any(|it| it == path && it != "/")
+            || matches!(method, "POST" | "PUT" | "PATCH" | "DELETE")
+            || is_kept && !self.routine.iter().any(|it| it == path)
+    }
+}
+
+/// The kernel takes tens of milliseconds to close a packet socket.
+impl Drop for Requests {
+    fn drop(&mut self) {
+        let socket = self.socket.take();
+        let _ = std::thread::Builder::new().spawn(move || drop(socket));
+    }
+}
+
+/// Segment of TCP.
+struct Segment<'a> {
+    from: SocketAddr,
+    to: SocketAddr,
+    sequence: u32,
+    data: &'a [u8],
+}
+
+impl<'a> Segment<'a> {
+    fn of(packet: &'a [u8]) -> Option<Self> {
+        fn at<const N: usize>(bytes: &[u8], start: usize) -> Option<[u8; N]> {
+            bytes.get(start..)?.first_chunk().copied()
+        }
+        let first = *packet.first()?;
+        let (from, to, header): (IpAddr, IpAddr, _) = match first >> 4 {
+            4 => (
+                at::<4>(packet, 12)?.into(),
+                at::<4>(packet, 16)?.into(),
+                usize::from(first & 15) * 4,
+            ),
+            _ => (at::<16>(packet, 8)?.into(), at::<16>(packet, 24)?.into(), 40),
+        };
+        let tcp = packet.get(header..)?;
+        Some(Self {
+            from: SocketAddr::new(from, u16::from_be_bytes(at(tcp, 0)?)),
+            to: SocketAddr::new(to, u16::from_be_bytes(at(tcp, 2)?)),
+            sequence: u32::from_be_bytes(at(tcp, 4)?),
+            data: tcp.get(usize::from(tcp.get(12)? >> 4) * 4..)?,
+        })
+    }
+}
+
+/// Returns the program in classic BPF that accepts incoming segments for `port` whose data begins with a method.
+fn filter(port: u16) -> Vec<SockFilter> {
+    /// Place of the packet's type, and the type of an outgoing one.
+    const TYPE: u32 = 0xffff_f004;
+    const OUTGOING: u32 = 4;
+    let step = |code, value| SockFilter::new(code, 0, 0, value);
+    let equals = |value, then_skip, else_skip| SockFilter::new(0x15, then_skip, else_skip, value);
+    let refuse = || step(0x06, 0);
+    let mut program = vec![
+        step(0x20, TYPE),
+        equals(OUTGOING, 0, 1),
+        refuse(),
+        step(0x30, 0),
+        step(0x74, 4), // A = the version of IP
+        equals(4, 0, 3),
+        step(0xb1, 0), // X = the length of the header of IPv4
+        step(0x30, 9),
+        step(0x05, 2),
+        step(0x01, 40), // X = that of IPv6
+        step(0x30, 6),
+        equals(6, 1, 0), // TCP
+        refuse(),
+        step(0x48, 2),
+        equals(port.into(), 1, 0),
+        refuse(),
+        step(0x50, 12),
+        step(0x54, 0xf0),
+        step(0x74, 2),
+        step(0x0c, 0),
+        step(0x07, 0), // X = the beginning of the data
+        step(0x40, 0),
+    ];
+    for method in METHODS {
+        program.extend([
+            equals(u32::from_be_bytes(*method), 0, 1),
+            step(0x06, PACKET_BYTES_MAX.into()),
+        ]);
+    }
+    program.push(refuse());
+    program
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checks_and_frames_of_a_websocket_are_no_requests_of_users() {
+        let (listen, routine) = ("0.0.0.0:8000".parse().unwrap(), vec!["/ready".to_owned()]);
+        let mut requests =
+            Requests { socket: None, listen, routine, earlier: HashMap::new(), last: None };
+        let mut comes = |port, sequence, data: &str| {
+            let (from, to) = (([10, 0, 0, 1], port).into(), ([10, 0, 0, 2], 8000).into());
+            requests.is_of_user(&Segment { from, to, sequence, data: data.as_bytes() })
+        };
+        assert!(!comes(1, 100, "GET /health HTTP/1.0\r\n\r\n"));
+        assert!(
+            !comes(1, 100, "GET /health HTTP/1.0\r\n\r\n"),
+            "the same packet on another interface"
+        );
+        assert!(
+            !comes(2, 100, "GET /ready HTTP/1.1\r\n\r\n")
+                && !comes(2, 150, "GET /ready HTTP/1.1\r\n\r\n")
+        );
+        assert!(!comes(2, 200, "GET \x01\x02"));
+        assert!(comes(1, 150, "GET /cart HTTP/1.1\r\n\r\n"));
+        assert!(comes(3, 100, "POST /cart HTTP/1.1\r\n\r\n"));
+        assert!(comes(4, 100, "GET / HTTP/1.1\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n"));
+    }
+}

@@ -1,0 +1,102 @@
+//! Changes that a server needs behind an outer balancer: nginx with a free port, and the grant by which its node writes the site.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use baton_protocol::behind::{Behind, HEALTH_PATH};
+use baton_protocol::fleet::settings::definition::Domains;
+use baton_protocol::id::GroupName;
+use serde::{Deserialize, Serialize};
+
+use super::Plan;
+use super::change::{Change, DEFAULT_SITE, output};
+use super::front::{add_own_lines, add_running_nginx, stored};
+use baton_balancer::domains::Grant;
+use baton_balancer::nginx::Survey;
+use baton_balancer::program;
+
+/// Lines that a person may change.
+const OWN_LINES: &str = "# A reload of nginx closes idle connections, and a request that the outer balancer sends just then fails. So none stays open.\nkeepalive_timeout 0;\n";
+
+/// Site that a server is to have for an outer balancer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Outer {
+    /// The balancer; `None` removes the site.
+    pub behind: Option<Behind>,
+    /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up its port.
+    pub groups: Option<BTreeSet<GroupName>>,
+}
+
+impl Outer {
+    pub(super) fn add_to(&self, plan: &mut Plan, group: &GroupName) -> Result<(), String> {
+        let before = Grant::load(group)?;
+        let Some(behind) = &self.behind else {
+            return before.map_or(Ok(()), |it| withdraw(plan, group, it));
+        };
+        let port = behind.port;
+        let survey = if program::named("nginx").is_some() {
+            Survey::of(group, &[])?
+        } else {
+            Survey::of_package(group)
+        };
+        let taken = Vec::from_iter(survey.ports.iter().filter(|(it, ..)| *it == port));
+        match taken.iter().find(|(_, file, _)| !is_welcome_page(file)) {
+            Some((.., line)) => {
+                return Err(format!(
+                    "your own site has port {port}, in {line}. Remove that site, or choose another --front-port"
+                ));
+            }
+            None => plan.changes.extend(taken.first().map(|_| Change::DropDefaultSite)),
+        }
+        for other in Grant::groups().iter().filter(|it| *it != group) {
+            let Some(grant) = Grant::load(other)?
+                .filter(|it| it.behind.as_ref().is_some_and(|it| it.port == port))
+            else {
+                continue;
+            };
+            if self.groups.as_ref().is_none_or(|it| it.contains(other)) {
+                return Err(format!(
+                    "the group {other} has port {port}. Choose another --front-port"
+                ));
+            }
+            withdraw(plan, other, grant)?;
+        }
+        add_running_nginx(plan, &[port], None)?;
+        add_own_lines(plan, group, &[("connections.conf", OWN_LINES)]);
+        let file = before.as_ref().map_or(survey.file, |it| it.file.clone());
+        let grant = Grant { domains: Domains::default(), file, behind: Some(behind.clone()) };
+        if before.as_ref() != Some(&grant) {
+            let words = format!(
+                "keep {} up to date: nginx passes port {port} to {group}, answers {HEALTH_PATH}, and takes the client's address and scheme only from {}",
+                grant.file.display(),
+                behind.in_words()
+            );
+            plan.changes.push(stored(group, &grant, words)?);
+        }
+        Ok(())
+    }
+}
+
+fn withdraw(plan: &mut Plan, group: &GroupName, grant: Grant) -> Result<(), String> {
+    let Some(Behind { port, .. }) = grant.behind else { return Ok(()) };
+    plan.changes.push(stored(
+        group,
+        &Grant { behind: None, ..grant },
+        format!("stop passing port {port} to {group}"),
+    )?);
+    Ok(())
+}
+
+/// Whether a file has the site of Debian's package, and nobody has made anything of it.
+fn is_welcome_page(file: &Path) -> bool {
+    let is_own_page = |it: &std::fs::DirEntry| it.file_name() != "index.nginx-debian.html";
+    file == Path::new(DEFAULT_SITE)
+        && file.is_symlink()
+        && !std::fs::read_dir("/var/www/html")
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|it| is_own_page(&it))
+        && output(&["dpkg", "--verify", "nginx-common"])
+            .is_ok_and(|it| !it.contains("sites-available/default"))
+}

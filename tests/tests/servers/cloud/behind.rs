@@ -1,0 +1,122 @@
+//! `--behind`: nginx on each server.
+
+use baton_tests::guide::command;
+use baton_tests::lab::Lab;
+use baton_tests::lab::laptop::LAPTOP;
+
+use super::{
+    CLOUD, RELEASE, answers, assert_none_failed, balance, deploy, start, start_users,
+    times_unhealthy, typed, wait_for,
+};
+
+const FOUR: [&str; 4] = ["web1", "web2", "web3", "web4"];
+
+fn create(lab: &Lab, servers: &str) -> String {
+    typed(
+        lab,
+        &format!(
+            "baton group create web --servers {servers} --port 8000 --behind {} --yes",
+            lab["cloud"].address
+        ),
+        0,
+    )
+}
+
+#[test]
+fn the_outer_balancer_sees_no_deployment_and_baton_sees_each_error() {
+    let Some(lab) = start(&FOUR[..3], &["web4"]) else { return };
+    let said =
+        command(CLOUD, "baton group create web").run_within(&lab, "{} --yes 2>&1").code(0).stdout;
+    assert!(said.contains("port 80") && said.contains("/baton-health"), "{said}");
+    typed(
+        &lab,
+        &format!("baton group create web --servers web3 --behind {} --yes", lab["cloud"].address),
+        0,
+    );
+    deploy(&lab, "v1", 0);
+    typed(&lab, "baton server add dev@web4 -g web --yes && baton doctor", 0);
+    balance(&lab, (&FOUR, 80), ["/baton-health", "inter 30s fall 2 rise 5"]);
+
+    let (laptop, claim) =
+        (&lab[LAPTOP], "curl -sSf -H 'X-Forwarded-For: 192.0.2.1' -H 'X-Forwarded-Proto: https'");
+    assert_eq!(
+        laptop.output(&format!("{claim} http://cloud/who")),
+        format!("https {}", laptop.address)
+    );
+    assert_eq!(
+        laptop.output(&format!("{claim} http://web4/who")),
+        format!("http {}", laptop.address)
+    );
+
+    start_users(&lab);
+    deploy(&lab, "v2", 0);
+    typed(&lab, "baton rollback", 0);
+    assert_none_failed(&lab, 10_000);
+    assert_eq!(times_unhealthy(&lab), "0");
+    lab["web3"].output(
+        "systemctl stop baton && curl -sSf http://127.0.0.1/baton-health && systemctl start baton",
+    );
+    wait_for(&lab, "baton status | grep ' 4/4 '");
+
+    let said = deploy(&lab, "bad", 3);
+    assert!(said.contains("rolled back") && said.contains("/order"), "{said}");
+    start_users(&lab);
+    assert_none_failed(&lab, 200);
+}
+
+#[test]
+fn a_canary_gets_its_share_and_a_dead_nginx_counts_as_its_server() {
+    let Some(lab) = start(&FOUR, &[]) else { return };
+    create(&lab, &FOUR.join(","));
+    deploy(&lab, "v1", 0);
+    balance(&lab, (&FOUR, 80), ["/baton-health", "inter 1s fall 2"]);
+    start_users(&lab);
+    lab[LAPTOP].put_in_project("VERSION", "v2");
+    typed(
+        &lab,
+        "baton group set web --strategy canary --stages 10,100 --soak 1h && baton deploy --version v2 --no-wait",
+        0,
+    );
+    wait_for(&lab, "baton rollout show -o json | grep '\"soak_left_seconds\": *[0-9]'");
+    assert_none_failed(&lab, 100);
+    start_users(&lab);
+    let counts = answers(&lab, 8000);
+    let share = f64::from(counts["v2"]) / f64::from(counts.values().sum::<u32>());
+    println!("{counts:?}");
+    assert!((0.09..=0.11).contains(&share), "{counts:?}");
+    typed(&lab, "baton rollout promote", 0);
+    wait_for(&lab, "baton rollout show | grep 'on web: done'");
+    assert_none_failed(&lab, 8000);
+
+    lab["web2"].output("systemctl stop nginx");
+    lab["web4"].cut_power();
+    wait_for(&lab, "baton status | grep ' 2/4 '");
+    let status = typed(&lab, "baton status", 0);
+    assert!(status.contains("nginx") && !status.contains("server off"), "{status}");
+    typed(&lab, "baton rollback --no-wait", 0);
+    for server in ["web1", "web3"] {
+        wait_for(&lab, &format!("curl -sf http://{server}/ | grep v1"));
+    }
+}
+
+#[test]
+fn a_reboot_waits_until_the_outer_balancer_has_let_go_and_the_next_until_it_is_back() {
+    let Some(lab) = start(&FOUR, &[]) else { return };
+    create(&lab, &FOUR.join(","));
+    lab[LAPTOP].put_in_project(
+        "baton.toml",
+        &format!("{RELEASE}[drain]\nbalancer_delay = '3s'\nreturn_delay = '20s'\n"),
+    );
+    deploy(&lab, "v1", 0);
+    // The balancer needs longer than the delay, so that only the arriving requests keep the server up.
+    balance(&lab, (&FOUR, 80), ["/baton-health", "inter 3s fall 3 rise 5"]);
+    start_users(&lab);
+    let boot = lab["web4"].boot();
+    assert_ne!(lab["web4"].shell("baton guard --reboot").code, 2);
+    baton_tests::mesh::wait("web4 boots again", || {
+        lab["web4"].boot().filter(|it| Some(*it) != boot)
+    });
+    let is_back = "curl -sf 'http://cloud:81/;csv' | grep -q '^web,web4,.*,UP,'";
+    lab["web3"].output(&format!("baton guard -- sh -c \"{is_back}\""));
+    assert_none_failed(&lab, 2000);
+}
