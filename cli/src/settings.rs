@@ -233,6 +233,9 @@ pub async fn await_serving(
             if !names.iter().any(|it| view.states.contains_key(it)) {
                 let (runs, them) = if is_one { ("runs", "it") } else { ("run", "them") };
                 let balancers = match view.watchers.as_slice() {
+                    _ if view.settings.behind.is_some() => {
+                        Some(format!(". Your own balancer must list {them}"))
+                    }
                     [] => None,
                     [only] => Some(format!(", and {only} sends to {them}")),
                     all => Some(format!(", and the balancers on {} send to {them}", named(all))),

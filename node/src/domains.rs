@@ -88,8 +88,6 @@ impl Wish {
 struct Front {
     group: GroupName,
     keeper: Keeper,
-    /// Whether the log had the group at the last look.
-    has_existed: bool,
     /// Last order that the keeper knows of.
     asked_at: LogIndex,
     /// Last attempt to find each other balancer: the time, its addresses, and those at which its key has answered.
@@ -105,7 +103,6 @@ impl Front {
         Self {
             group: group.clone(),
             keeper,
-            has_existed: false,
             asked_at: LogIndex::default(),
             proofs: BTreeMap::new(),
             empty: None,
@@ -116,14 +113,15 @@ impl Front {
     async fn look(&mut self, node: &NodeHandle) -> Result<(), String> {
         let name = self.group.clone();
         let seen = node.look(move |this, _| {
-            (Wish::of(this, &name), this.fleet().groups().contains_key(&name))
+            (
+                Wish::of(this, &name),
+                this.agent().has_current_log() && !this.fleet().groups().contains_key(&name),
+            )
         });
-        let Some((wish, exists)) = seen.await else { return Ok(()) };
-        // A later group of this name must not inherit the site.
-        if self.has_existed && !exists {
-            Grant::withdraw(&self.group)?;
+        let Some((wish, is_removed)) = seen.await else { return Ok(()) };
+        if is_removed {
+            return self.end(node).await;
         }
-        self.has_existed = exists;
         if let Some(wish) =
             wish.as_ref().filter(|it| it.asked_at > self.asked_at.max(it.reported.answers))
         {
@@ -175,6 +173,15 @@ impl Front {
             let _ = node.operate(Operation::ReportCertificates(self.group.clone(), report)).await;
         }
         states.map(drop)
+    }
+
+    /// Ends the site of a removed group with its grant, which a later group of this name must not inherit. A new grant waits for its group.
+    async fn end(&mut self, node: &NodeHandle) -> Result<(), String> {
+        let site = Mandate::load(&node.data_dir, &self.group).ok().flatten().and_then(|it| it.site);
+        if site.is_some_and(|it| it.behind.is_some() || !it.domains.is_empty()) {
+            Grant::withdraw(&self.group)?;
+        }
+        self.follow(node, None, None).await.map(drop)
     }
 
     /// Returns the state of each domain that root has granted; `None` for one whose state is about to change.

@@ -71,7 +71,12 @@ impl Outer {
                 grant.file.display(),
                 behind.in_words()
             );
-            plan.changes.push(stored(group, &grant, words)?);
+            let closed = before
+                .iter()
+                .flat_map(|it| &it.behind)
+                .find(|it| it.port != port)
+                .map(|it| format!("close port {}\n", it.port));
+            plan.changes.push(stored(group, &grant, closed.unwrap_or_default() + &words)?);
         }
         Ok(())
     }

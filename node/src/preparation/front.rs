@@ -16,7 +16,7 @@ use baton_api::systemctl::systemctl;
 use baton_api::view::local_time;
 use baton_balancer::domains::certificate::{Bundle, FILE_BYTES_MAX};
 use baton_balancer::domains::{Grant, Site, certbot, own_certificate, own_lines};
-use baton_balancer::nginx::{Survey, site_files};
+use baton_balancer::nginx::{Health, Survey, site_files};
 use baton_balancer::program;
 use baton_files::access::Access;
 use baton_files::saved;
@@ -258,7 +258,10 @@ fn change_to(group: &GroupName, before: Option<&Grant>, grant: &Grant) -> Result
             domains: vec![(first.clone(), Some((pair, "its checksum".to_owned())))],
             ..Site::empty(grant)
         };
-        let text = site_files(group, &site, None).pop().map(|(_, text)| text).unwrap_or_default();
+        let text = site_files(group, &site, Health::default())
+            .pop()
+            .map(|(_, text)| text)
+            .unwrap_or_default();
         let servers = text
             .split("\nupstream ")
             .next()

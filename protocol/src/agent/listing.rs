@@ -140,12 +140,21 @@ pub fn host_of(address: &str) -> &str {
 }
 
 /// Adds the second port of a group's definition to the ports that `--apply` has found, if that definition names this `balancer`.
+/// An nginx that serves only its own server takes that one's ports.
 pub fn with_second_port(
     fleet: &Fleet,
     balancer: NodeId,
     group: &GroupName,
     ports: Vec<Ports>,
 ) -> Vec<Ports> {
+    if let Some(own) = fleet
+        .groups()
+        .get(group)
+        .filter(|it| it.behind().is_some())
+        .and_then(|it| it.members.get(&balancer))
+    {
+        return vec![own.ports];
+    }
     let definition = fleet.groups().get(group).and_then(|it| it.settings.definition.as_ref());
     let second = definition
         .filter(|it| it.balancers.contains(&balancer))

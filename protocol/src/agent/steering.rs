@@ -55,6 +55,11 @@ impl Lane {
         self.failures = if accepts { 0 } else { self.failures.saturating_add(1) };
     }
 
+    /// Returns whether the agent has said last that the service drains. A machine that shuts down says that it is down.
+    pub fn drains(&self) -> bool {
+        self.advised == Some(Weight(0))
+    }
+
     fn wish(&self) -> Option<Weight> {
         self.advised.filter(|it| *it > Weight(0))
     }

@@ -9,6 +9,7 @@ use crate::fleet::event::Refusal;
 use crate::fleet::group::{Group, Ports};
 use crate::fleet::maintenance::WorkState;
 use crate::id::GroupName;
+use crate::level::Level;
 use crate::machine::Machine as _;
 use crate::mutant::{self, Mutant};
 use crate::node::Node;
@@ -53,9 +54,7 @@ impl Node {
             let name = member.name.clone();
             self.outputs.push_back(Output::Note(Note::Member { name }));
         }
-        let zone = Some(self.config.zone.clone())
-            .filter(|it| *it != member.zone && self.fleet().level() >= crate::level::Level::FIFTH);
-        if member.addresses != self.config.addresses || zone.is_some() {
+        if member.addresses != self.config.addresses {
             self.note_own_addresses(now);
         }
         if member.incarnation < self.incarnation {
@@ -66,7 +65,9 @@ impl Node {
         if member.has_left {
             return;
         }
-        if member.addresses != self.config.addresses {
+        let zone = Some(self.config.zone.clone())
+            .filter(|it| *it != member.zone && self.fleet().level() >= Level::FIFTH);
+        if member.addresses != self.config.addresses || zone.is_some() {
             let (addresses, incarnation) = (self.config.addresses.clone(), self.incarnation);
             self.propose(now, Command::Describe { addresses, incarnation, zone });
         }

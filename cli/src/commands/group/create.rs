@@ -195,6 +195,14 @@ async fn prepare(
     let status = mesh.status().await?;
     let before = status.group(&arguments.group).map(|it| it.settings.clone()).unwrap_or_default();
     let (behind, group) = (arguments.behind(&before)?, &arguments.group);
+    let ports = before.behind.as_ref().zip(behind.as_ref()).map(|(old, new)| (old.port, new.port));
+    if let Some((old, _)) = ports.filter(|(old, new)| {
+        old != new && status.group(group).is_some_and(|it| it.version.is_some())
+    }) {
+        return Err(Failed::refused(format!(
+            "{group} is in service, and all its servers would close port {old} at once. Create another group with the new port"
+        )));
+    }
     if let Some(watcher) = status
         .group(group)
         .and_then(|it| it.watchers.first())

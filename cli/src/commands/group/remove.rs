@@ -73,10 +73,7 @@ pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcom
         );
     }
     if settings.behind.is_some() || !settings.domains.names.is_empty() {
-        let option = if settings.behind.is_some() { "--behind" } else { "--domain" };
-        words += &format!(
-            "\nits site in nginx goes, too. On a server whose baton is down now, run later: baton server prepare -g {group} {option} none"
-        );
+        words += "\nits site in nginx goes, too";
     }
     done(shared.output, json!({"group": group, "servers": servers, "not_stopped": left}), &words);
     Ok(Exit::Done)

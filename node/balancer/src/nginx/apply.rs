@@ -216,7 +216,7 @@ impl Change {
             layout: &layout,
             servers: &lanes.for_disk(&on_disk),
             site: site.as_ref(),
-            agent: agent_in(&list),
+            health: super::Health { agent: agent_in(&list), is_withdrawn: false },
         };
         let mut files = Vec::new();
         for (path, new) in own.all().into_iter().chain(theirs.iter().cloned()) {

@@ -29,11 +29,29 @@ pub(super) fn variables(prefix: &str, behind: &Behind) -> String {
     )
 }
 
+/// Source of the answers to the health path.
+#[derive(Clone, Copy, Default)]
+pub struct Health {
+    /// Address of the node's own health path.
+    pub(super) agent: Option<SocketAddr>,
+    /// Whether the server is drained, and so is to stay out also while no daemon runs.
+    pub(super) is_withdrawn: bool,
+}
+
 /// Returns the lines of the site, apart from its `listen` and its main location.
 ///
 /// The node's `agent` answers the health path. While no daemon runs, any answer of the service but a 5xx will do, because requests must not
 /// depend on the daemon.
-pub(super) fn lines(group: &GroupName, behind: &Behind, agent: Option<SocketAddr>) -> String {
+pub(super) fn lines(
+    group: &GroupName,
+    behind: &Behind,
+    Health { agent, is_withdrawn }: Health,
+) -> String {
+    let otherwise = if is_withdrawn {
+        "return 503".to_owned()
+    } else {
+        format!("proxy_pass http://{}", own_upstream(group))
+    };
     let mut text = String::new();
     for network in &behind.networks {
         let _ = write!(text, "set_real_ip_from {network};\n    ");
@@ -44,9 +62,8 @@ pub(super) fn lines(group: &GroupName, behind: &Behind, agent: Option<SocketAddr
         "{text}real_ip_header X-Forwarded-For;\n    real_ip_recursive on;\n    absolute_redirect off;\n    \
          location = {HEALTH_PATH} {{\n        access_log off;\n        {ask};\n        proxy_method GET;\n        proxy_connect_timeout 1s;\n        \
          proxy_read_timeout 1s;\n        proxy_intercept_errors off;\n        recursive_error_pages on;\n        error_page 502 504 = {CHECK_OF_SERVICE};\n    }}\n    \
-         location {CHECK_OF_SERVICE} {{\n        access_log off;\n        proxy_pass http://{};\n        proxy_intercept_errors on;\n        \
+         location {CHECK_OF_SERVICE} {{\n        access_log off;\n        {otherwise};\n        proxy_intercept_errors on;\n        \
          error_page 301 302 303 307 308 400 401 403 404 405 = @baton-alive;\n    }}\n    \
-         location @baton-alive {{ access_log off; return 200; }}",
-        own_upstream(group)
+         location @baton-alive {{ access_log off; return 200; }}"
     )
 }

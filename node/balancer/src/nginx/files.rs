@@ -128,8 +128,7 @@ pub(super) struct Files<'a> {
     pub(super) layout: &'a Layout,
     pub(super) servers: &'a Servers,
     pub(super) site: Option<&'a Site>,
-    /// Address of this node's health path, if nginx serves only its own server.
-    pub(super) agent: Option<SocketAddr>,
+    pub(super) health: behind::Health,
 }
 
 impl Files<'_> {
@@ -143,7 +142,7 @@ impl Files<'_> {
             (places.cookie, format!("{HEAD}{}", self.cookie())),
             (places.location, self.location() + &self.logs_of_location()),
         ];
-        all.extend(self.site.into_iter().flat_map(|it| site::files(self.group, it, self.agent)));
+        all.extend(self.site.into_iter().flat_map(|it| site::files(self.group, it, self.health)));
         all
     }
 

@@ -32,6 +32,8 @@ pub(super) struct Group {
     places: Places,
     mandate: Result<Mandate, String>,
     lanes: Lanes,
+    /// Whether the last server was drained, and none has got users since.
+    is_withdrawn: bool,
     /// Servers that nginx has got last.
     loaded: Servers,
     /// Servers in the group's file. They differ from the loaded ones while none of those gets users.
@@ -68,6 +70,7 @@ impl Group {
             places,
             mandate: Err(String::new()),
             lanes: Lanes::resumed(&on_disk),
+            is_withdrawn: false,
             loaded: on_disk.clone(),
             on_disk,
             layout: Layout::default(),
@@ -94,6 +97,9 @@ impl Group {
         self.mandate = self.load(data_dir);
         if let Ok(mandate) = &self.mandate {
             self.lanes.ask(&self.name, &mandate.list, mandate.is_shared).await;
+            self.is_withdrawn = (self.is_withdrawn
+                || self.lanes.0.values().any(|(_, lane)| lane.drains()))
+                && self.lanes.wanted().values().all(|(_, weight)| weight.is_none());
         }
     }
 
@@ -155,7 +161,10 @@ impl Group {
             layout,
             servers,
             site: mandate.site.as_ref(),
-            agent: agent_in(&mandate.list),
+            health: super::Health {
+                agent: agent_in(&mandate.list),
+                is_withdrawn: self.is_withdrawn,
+            },
         })
     }
 

@@ -30,6 +30,7 @@ mod tests;
 mod workers;
 
 pub use apply::{Request, apply, difference};
+pub use behind::Health;
 pub(crate) use entrance::find as find_entrance;
 pub(crate) use files::Shares;
 pub use site::{Survey, files as site_files, has_http2_directive};

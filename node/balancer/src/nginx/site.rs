@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use baton_protocol::domain::Domain;
 use baton_protocol::id::GroupName;
 
+use super::behind::Health;
 use super::files::{HEAD, Places, is_batons};
 use super::program::Program;
 use super::syntax::{self, Directive};
@@ -16,9 +17,8 @@ use crate::domains::{Site, own_lines};
 /// Beginning of the name of a site's file. nginx gives unknown names to its first site, and that must not become baton's.
 pub(super) const FILE_PREFIX: &str = "zz-baton-";
 
-/// Returns the files of a site, in an order of writing in which each step is a valid configuration. `agent` is the address
-/// of this node's health path.
-pub fn files(group: &GroupName, site: &Site, agent: Option<SocketAddr>) -> Vec<(PathBuf, String)> {
+/// Returns the files of a site, in an order of writing in which each step is a valid configuration.
+pub fn files(group: &GroupName, site: &Site, health: Health) -> Vec<(PathBuf, String)> {
     let Places { location, challenge, .. } = Places::of(group);
     let (own, mut text) = (own_lines(group), HEAD.to_owned());
     let listen = |port: &str| match site.has_ipv6 {
@@ -33,7 +33,7 @@ pub fn files(group: &GroupName, site: &Site, agent: Option<SocketAddr>) -> Vec<(
     if let Some(behind) = &site.behind {
         let (listen, lines) = (
             listen(&format!("{} default_server", behind.port)),
-            super::behind::lines(group, behind, agent),
+            super::behind::lines(group, behind, health),
         );
         return vec![(
             site.file.clone(),

@@ -244,7 +244,7 @@ fn a_later_daemon_reads_the_servers_back() {
             layout,
             servers: &servers,
             site: None,
-            agent: None,
+            health: super::Health::default(),
         };
         assert_eq!(servers_in(&files.servers()), servers);
     }

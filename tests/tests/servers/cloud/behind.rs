@@ -111,6 +111,7 @@ fn a_reboot_waits_until_the_outer_balancer_has_let_go_and_the_next_until_it_is_b
     // The balancer needs longer than the delay, so that only the arriving requests keep the server up.
     balance(&lab, (&FOUR, 80), ["/baton-health", "inter 3s fall 3 rise 5"]);
     start_users(&lab);
+    typed(&lab, "! baton group create web --front-port 81 --yes", 0);
     let boot = lab["web4"].boot();
     assert_ne!(lab["web4"].shell("baton guard --reboot").code, 2);
     baton_tests::mesh::wait("web4 boots again", || {
@@ -119,4 +120,30 @@ fn a_reboot_waits_until_the_outer_balancer_has_let_go_and_the_next_until_it_is_b
     let is_back = "curl -sf 'http://cloud:81/;csv' | grep -q '^web,web4,.*,UP,'";
     lab["web3"].output(&format!("baton guard -- sh -c \"{is_back}\""));
     assert_none_failed(&lab, 2000);
+}
+
+#[test]
+fn a_drained_server_stays_out_without_its_daemon_and_the_other_of_its_zone_stays_in() {
+    let Some(lab) = start(&FOUR, &[]) else { return };
+    for (server, zone) in FOUR.into_iter().zip(["a", "a", "b", "b"]) {
+        lab[server].output(&format!("sed -i '1i zone = \"{zone}\"' /etc/baton/node.toml"));
+    }
+    create(&lab, &FOUR.join(","));
+    typed(&lab, "baton group remove web --yes", 0);
+    lab["web4"].wait_for("! curl -s http://127.0.0.1/");
+    typed(
+        &lab,
+        "baton group create web --servers web1,web2,web3,web4 --port 9000 --behind 192.0.2.1 --yes",
+        0,
+    );
+    typed(&lab, "baton group set web --min-healthy 1s --max-unavailable 2 --allow-half", 0);
+    lab[LAPTOP].put_in_project("baton.toml", &format!("{RELEASE}[drain]\nbalancer_delay = '1s'\n"));
+    deploy(&lab, "v1", 0);
+    typed(&lab, "baton drain web4", 0);
+    typed(
+        &lab,
+        "! baton drain web3 --timeout 5s >/tmp/said 2>&1 && grep 'last server of web that serves in zone b' /tmp/said || ! cat /tmp/said",
+        0,
+    );
+    lab["web4"].output("systemctl stop baton && curl -sf http://127.0.0.1/ && ! curl -sf http://127.0.0.1/baton-health");
 }
