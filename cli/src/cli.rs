@@ -211,7 +211,19 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
         _ => None,
     };
     if let Some((relay, server)) = entered {
-        return relay.status(&server).await.map(code_of);
+        let status = relay.status(&server).await?;
+        let gone = match &command {
+            Command::Leave(_) => Some(server.host.as_str()),
+            Command::Server(server::Arguments {
+                command: Some(server::Command::Remove { node, .. }),
+            }) => Some(node.as_str()),
+            _ => None,
+        };
+        if let Some((laptop, gone)) = shared.laptop.as_ref().zip(gone).filter(|_| status.success())
+        {
+            laptop.note(|project| project.forget(gone))?;
+        }
+        return Ok(code_of(status));
     }
     if !shared.remote.is_empty() && shared.laptop.is_none() && needs_node {
         return Err(Failed::refused(

@@ -27,6 +27,9 @@ pub struct Shared {
     /// that `baton init` or `baton connect` has remembered for the present directory].
     #[arg(long, global = true, env = "BATON_SSH", value_name = "[USER@]HOST", value_delimiter = ',', value_parser = destination_or_none)]
     ssh: Vec<String>,
+    /// Mesh to work on, if this project has several, such as staging [default: the first one that it had].
+    #[arg(long, global = true, env = "BATON_MESH", value_name = "NAME")]
+    pub mesh: Option<baton_protocol::id::MeshName>,
     /// Server of the mesh that deploys for this machine, which is outside: HOST or HOST:PORT. Separate several by commas. Only for
     /// `baton deploy` and `baton plan`, with a key in the variable BATON_KEY.
     #[arg(long, global = true, env = "BATON_REMOTE", value_name = "HOST", value_delimiter = ',')]

@@ -12,6 +12,7 @@ mod founding;
 mod group_option;
 mod help;
 mod laptop;
+mod lost_commit;
 mod maintenance;
 mod node_config;
 mod output;

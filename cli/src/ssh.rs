@@ -4,12 +4,12 @@ mod connection;
 pub mod login;
 pub mod mesh;
 pub mod setup;
+pub mod shell;
 mod sudo;
 
 use std::fs::File;
 use std::io::{self, Cursor, Read};
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 
 use baton_api::exit::{Exit, Failed};
@@ -36,14 +36,6 @@ pub const NO_CONNECTION: i32 = 255;
 
 /// Search path of root. A login over ssh may lack the directories that `dpkg` needs.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
-/// Line before the output of a [`marked`] script. The start files of the login may print others.
-pub const BEGINNING: &str = "baton sends";
-
-/// Returns a script that says where its own output begins.
-pub fn marked(script: &str) -> String {
-    format!("printf '\\n%s\\n' '{BEGINNING}'\n{script}")
-}
 
 /// Checks that `ssh` cannot take the text for an option.
 pub fn destination(text: &str) -> Result<String, String> {
@@ -84,7 +76,7 @@ pub struct Ended {
 
 impl Ended {
     pub fn of(output: &Output) -> Self {
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(shell::own(bytes)).into_owned();
         let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
         Self { succeeded: output.status.success(), status: output.status, stdout, stderr }
     }
@@ -108,11 +100,7 @@ impl Remote {
             connection: None,
             is_stopped: false,
         };
-        let ended = remote.finish(
-            remote.ssh(&format!("sh -c {}", quoted(sudo::PROBE)), "-T"),
-            None,
-            Input::Nothing,
-        )?;
+        let ended = remote.finish(remote.ssh(sudo::PROBE, "-T"), None, Input::Nothing)?;
         let found = ended
             .stdout
             .lines()
@@ -150,13 +138,7 @@ impl Remote {
 
     /// Runs a shell script as root.
     pub fn run(&self, script: &str, input: Input<'_>) -> Result<Ended, Failed> {
-        let mut ended = self.finish(self.as_root(&marked(script), false), self.unlock()?, input)?;
-        ended.stdout = ended
-            .stdout
-            .split_once(&format!("{BEGINNING}\n"))
-            .map(|(_, own)| own.to_owned())
-            .unwrap_or_default();
-        Ok(ended)
+        self.finish(self.as_root(script, false), self.unlock()?, input)
     }
 
     /// Runs baton with these words as root, and reads its JSON.
@@ -171,33 +153,28 @@ impl Remote {
         })
     }
 
-    /// Starts a shell script as root, with these places for its output and its errors.
-    pub fn start(
-        &self,
-        script: &str,
-        input: Input<'_>,
-        (output, errors): (Stdio, Stdio),
-    ) -> Result<Child, Failed> {
+    /// Starts a shell script as root. Its output and its errors go into pipes, for [`shell::pass_on`].
+    pub fn start(&self, script: &str, input: Input<'_>) -> Result<Child, Failed> {
         let mut ssh = self.as_root(script, false);
-        ssh.stdout(output).stderr(errors);
+        ssh.stdout(Stdio::piped()).stderr(Stdio::piped());
         start(ssh, self.unlock()?, input).map_err(|error| self.no_ssh(&error))
     }
 
-    /// Starts a shell script as root, at the terminal of this process.
+    /// Like [`Self::start`], at the terminal of this process.
     pub fn start_at_terminal(&self, script: &str) -> Result<Child, Failed> {
-        self.as_root(script, true).spawn().map_err(|error| self.no_ssh(&error))
+        self.as_root(script, true)
+            .stdout(Stdio::piped())
+            .spawn()
+            .map_err(|error| self.no_ssh(&error))
     }
 
     /// Runs a shell script as root. All its output goes to the standard error of this process at once.
     pub fn run_aloud(&self, script: &str, input: File) -> Result<ExitStatus, Failed> {
-        let mut running =
-            self.start(script, Input::File(input), (io::stderr().into(), Stdio::inherit()))?;
-        tokio::task::block_in_place(|| running.wait()).map_err(Failed::error)
-    }
-
-    /// Replaces this process by `ssh`, which runs a shell script as root. Returns only if that is impossible.
-    pub fn hand_over(&self, script: &str, has_terminal: bool) -> Failed {
-        self.no_ssh(&self.as_root(script, has_terminal).exec())
+        let running = self.start(script, Input::File(input))?;
+        tokio::task::block_in_place(|| {
+            shell::pass_on(running, &mut io::stderr(), &mut io::stderr())
+        })
+        .map_err(Failed::error)
     }
 
     /// Lets a port of this machine lead to an address on the server, for as long as the shared connection lasts.
@@ -207,31 +184,55 @@ impl Remote {
 
     /// Fails if a command has ended because the shared connection has. The command's own exit code may be the same.
     pub fn check_connection(&self, status: ExitStatus) -> Result<(), Failed> {
-        let lost = self
-            .connection
-            .as_ref()
-            .filter(|it| status.code() == Some(NO_CONNECTION) && it.is_lost());
-        lost.map_or(Ok(()), |_| {
-            Err(Failed::error(format!("the connection to {} was lost. A rollout that has begun goes on. To continue, repeat this command", self.host)))
-        })
+        let Some(connection) =
+            self.connection.as_ref().filter(|_| status.code() == Some(NO_CONNECTION))
+        else {
+            return Ok(());
+        };
+        let host = &self.host;
+        if connection.is_lost() {
+            return Err(Failed::error(format!(
+                "the connection to {host} was lost. A rollout that has begun goes on. To continue, repeat this command"
+            )));
+        }
+        match output(self.ssh("true", "-T"), None, Input::Nothing)
+            .is_ok_and(|it| it.status.code() == Some(NO_CONNECTION))
+        {
+            true => Err(Failed::refused(format!(
+                "{host}: its sshd allows no second session on a connection. Set MaxSessions in its sshd_config to 3 or more"
+            ))),
+            false => Ok(()),
+        }
     }
 
     /// Returns the call of `ssh` that runs a shell script as root. A baton in it works on that server, whatever root has connected to.
     fn as_root(&self, script: &str, has_terminal: bool) -> Command {
-        let command = format!(
-            "{}env {PATH} LC_ALL=C.UTF-8 BATON_SSH= sh -c {}",
-            self.root.prefix(has_terminal),
-            quoted(script)
-        );
-        self.ssh(&command, if has_terminal { "-t" } else { "-T" })
+        // At a terminal, the person must see what `sudo` asks.
+        let (first, script, terminal) = match has_terminal {
+            true => (shell::SAY_MARK, script.to_owned(), "-t"),
+            false => ("", shell::marked(script), "-T"),
+        };
+        let root = self.root.prefix(has_terminal);
+        self.ssh(
+            &format!(
+                "{first}\nexec {root}env {PATH} LC_ALL=C.UTF-8 BATON_SSH= sh -c {}",
+                quoted(&script)
+            ),
+            terminal,
+        )
     }
 
-    fn ssh(&self, command: &str, terminal: &str) -> Command {
+    fn ssh(&self, script: &str, terminal: &str) -> Command {
         let mut ssh = ssh();
         ssh.args(self.connection.iter().flat_map(Connection::options))
             .args(UNATTENDED)
             .args(OPTIONS);
-        ssh.args(self.login.options()).args([terminal, "--", &self.login.destination, command]);
+        ssh.args(self.login.options()).args([
+            terminal,
+            "--",
+            &self.login.destination,
+            &shell::for_any_shell(script),
+        ]);
         ssh
     }
 
@@ -339,13 +340,5 @@ mod tests {
     fn a_host_is_never_an_option_of_ssh() {
         assert!(destination("-oProxyCommand=id").is_err());
         assert_eq!(destination("admin@web2").as_deref(), Ok("admin@web2"));
-    }
-
-    #[test]
-    fn a_script_is_one_word_for_the_remote_shell() {
-        let script = r#"printf '%s' "$HOME" 'it'"'"'s'"#;
-        let echo = format!("printf %s {}", quoted(script));
-        let output = Command::new("sh").args(["-c", &echo]).output().unwrap();
-        assert_eq!(String::from_utf8(output.stdout).unwrap(), script);
     }
 }

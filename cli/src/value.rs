@@ -32,15 +32,19 @@ pub struct Percent {
     has_sign: bool,
 }
 
-/// Parses a percentage, with or without its sign.
-pub fn parse_percent(text: &str) -> Result<Percent, String> {
+/// Parses a percentage, with or without its sign. After a last comma, there is none.
+pub fn parse_percent(text: &str) -> Result<Option<Percent>, String> {
+    if text.trim().is_empty() {
+        return Ok(None);
+    }
     let value = text.trim().trim_end_matches('%').trim_end().parse();
     let value = value.map_err(|_| "write whole percentages, such as 5,25,100".to_owned())?;
-    Ok(Percent { value, has_sign: text.contains('%') })
+    Ok(Some(Percent { value, has_sign: text.contains('%') }))
 }
 
 /// Returns the numbers of a list. Refuses one such as `2,5%,100%`, whose first comma may be a decimal one.
-pub fn percentages(list: &[Percent]) -> Result<Vec<u8>, String> {
+pub fn percentages(list: &[Option<Percent>]) -> Result<Vec<u8>, String> {
+    let list = Vec::from_iter(list.iter().flatten());
     match list.windows(3).find(|it| !it[0].has_sign && it[1].has_sign) {
         Some(it) => Err(format!(
             "is {},{}% one stage or two? Write whole percentages, such as 5%,25%,100%",

@@ -1,12 +1,14 @@
 //! `baton connect`: remembers the servers of a project.
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_protocol::id::MeshName;
 use serde_json::json;
 
 use crate::context::Shared;
 use crate::laptop::projects::{self, Project};
-use crate::output::done;
-use crate::ssh::{Input, Remote, destination};
+use crate::output::{done, tell_line};
+use crate::ssh::setup::known::MeshOfServer;
+use crate::ssh::{Remote, destination};
 
 /// Let the commands in this directory, and below it, work on the mesh of these servers.
 ///
@@ -25,15 +27,16 @@ pub struct Arguments {
 }
 
 pub fn run(shared: &Shared, Arguments { servers, forget }: Arguments) -> Outcome {
+    let mesh = shared.mesh.as_ref();
     let (directory, project) = match servers.is_empty() {
-        true => projects::find()?.ok_or_else(|| {
+        true => projects::find(mesh)?.ok_or_else(|| {
             Failed::refused(
                 "no servers are known for this directory. To name them: baton connect USER@SERVER",
             )
         })?,
         false => {
             // The names of another mesh must not lead to its servers.
-            let known = projects::find()?
+            let known = projects::find(mesh)?
                 .map(|(_, it)| it)
                 .filter(|known| servers.iter().all(|it| known.known_login(it).is_some()));
             let mut new = known.unwrap_or_default();
@@ -41,46 +44,67 @@ pub fn run(shared: &Shared, Arguments { servers, forget }: Arguments) -> Outcome
                 .iter()
                 .map(|it| new.known_login(it).unwrap_or_else(|| it.as_str().into()))
                 .collect();
-            check(&new)?;
+            let name = check(&new)?;
+            if let Some(other) = mesh.filter(|it| **it != name) {
+                return Err(Failed::refused(format!(
+                    "these servers are in the mesh {name}, and not in {other}"
+                )));
+            }
+            new.name = Some(name);
             let directory = projects::present_directory()?;
-            let project = projects::change(&directory, |project| *project = new)?;
+            let project = projects::change((&directory, mesh), |project| *project = new)?;
             (directory, project)
         }
     };
     if forget {
-        projects::change(&directory, |project| project.entries.clear())?;
+        projects::change((&directory, mesh), |project| project.entries.clear())?;
         done(
             shared.output,
             json!({"directory": directory, "servers": []}),
             &format!("the servers of {} are forgotten", directory.display()),
         );
     } else {
+        let others = projects::meshes()?.into_iter().filter(|it| Some(it) != project.name.as_ref());
+        let further =
+            String::from_iter(others.map(|it| format!("\nfor the mesh {it}: baton --mesh {it} …")));
         done(
             shared.output,
             json!({"directory": directory, "servers": project.hosts()}),
-            &project.describe(&directory),
+            &(project.describe(&directory) + &further),
         );
     }
     Ok(Exit::Done)
 }
 
-/// Checks that the servers are in one mesh. Otherwise a command would go to another mesh whenever the first is down.
-fn check(project: &Project) -> Result<(), Failed> {
-    let mut first = None;
+/// Checks that the servers which answer are in one mesh, and returns its name. Otherwise a command would go to another mesh whenever the first is down.
+fn check(project: &Project) -> Result<MeshName, Failed> {
+    let (mut first, mut silent) = (None, Vec::new());
     for login in &project.entries {
-        let (server, host) = (Remote::open(login.clone())?, &login.host);
-        let mesh = server.run("grep '^mesh = ' /var/lib/baton/mesh", Input::Nothing)?;
-        if !mesh.succeeded {
-            return Err(Failed::refused(format!(
+        let (server, host) = match Remote::open(login.clone()) {
+            Ok(server) => (server, &login.host),
+            Err(failed) if failed.exit == Exit::Error => {
+                silent.push(failed.message);
+                continue;
+            }
+            Err(failed) => return Err(failed),
+        };
+        let mesh = MeshOfServer::of(&server)?.ok_or_else(|| {
+            Failed::refused(format!(
                 "{host} is in no mesh yet. To found one: baton init NAME --with {}",
                 project.hosts().join(",")
-            )));
-        }
-        let id = mesh.stdout;
-        let (other, known) = first.get_or_insert_with(|| (host, id.clone()));
-        if *known != id {
+            ))
+        })?;
+        let (other, known) = first.get_or_insert_with(|| (host, mesh.clone()));
+        if *known != mesh {
             return Err(Failed::refused(format!("{other} and {host} are in different meshes")));
         }
     }
-    Ok(())
+    let (_, mesh) = first.ok_or_else(|| Failed::error(silent.join("\n")))?;
+    silent.iter().for_each(|it| {
+        tell_line(&format!(
+            "warning: {it}. It stays in the list, and nobody has checked that it is in {}",
+            mesh.name
+        ))
+    });
+    mesh.name.parse().map_err(Failed::error)
 }

@@ -1,5 +1,6 @@
 //! `baton deploy` and `baton plan`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use baton_api::caller::Caller;
@@ -121,6 +122,13 @@ impl Arguments {
                 (group.group.map_or_else(|| outside.only_group(), Ok)?, Some(outside))
             }
         };
+        if !relay::is_relayed()
+            && outside.is_none()
+            && Path::new(&what).is_dir()
+            && let Ok(past) = caller.client.past_rollouts(&group).await
+        {
+            crate::lost_commit::warn(Path::new(&what), &past);
+        }
         let request = Request {
             what,
             group,
@@ -146,8 +154,14 @@ fn laptop(shared: &Shared) -> Option<&Laptop> {
 /// `baton deploy`.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     if let Some(laptop) = laptop(shared) {
-        return transfer::relay_with(shared, laptop, arguments.files()?, Some(arguments.group))
-            .await;
+        return transfer::relay_with(
+            shared,
+            laptop,
+            arguments.files()?,
+            Some(arguments.group.clone()),
+            Some(&arguments.group),
+        )
+        .await;
     }
     let Arguments { ignore_freeze, no_wait, timeout, .. } = arguments;
     let direction = if ignore_freeze { Direction::Urgent } else { Direction::Forward };
@@ -162,7 +176,14 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 /// `baton plan`.
 pub async fn preview(shared: &Shared, arguments: Arguments) -> Outcome {
     if let Some(laptop) = laptop(shared) {
-        return transfer::relay_with(shared, laptop, arguments.files()?, None).await;
+        return transfer::relay_with(
+            shared,
+            laptop,
+            arguments.files()?,
+            None,
+            Some(&arguments.group),
+        )
+        .await;
     }
     let ignore_freeze = arguments.ignore_freeze;
     let (request, caller, outside) = arguments.resolve(shared).await?;

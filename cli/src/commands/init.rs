@@ -46,7 +46,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let Arguments { name, mut servers } = arguments;
     if shared.named_servers().next().is_some() || (!servers.is_empty() && stays_outside(shared)?) {
         servers.lead_with(&Vec::from_iter(shared.named_servers().cloned()));
-        let mut servers = servers.open()?;
+        let mut servers = servers.open()?.checked(&[])?;
         let mesh = servers.found_there(shared, &name).await?;
         return servers.set_up(shared, &mesh).await;
     }
@@ -63,7 +63,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         }
         return Ok(Exit::Done);
     }
-    let servers = servers.connect().await?;
+    let servers = servers.connect().await?.checked(&[])?;
     let is_founded = is_founded(shared, &name)?;
     install_if_missing(shared)?;
     let is_configured = servers.configure_here(shared)?;
@@ -91,7 +91,9 @@ fn may_found_here(shared: &Shared) -> bool {
 fn stays_outside(shared: &Shared) -> Result<bool, Failed> {
     let question = "You are not root, so this machine stays outside the mesh. Go on?";
     // Root on a laptop, as in the container of a CI job, must not found a second mesh on that machine.
-    if !shared.names_node() && projects::find()?.is_some() && !shared.data_dir.join("mesh").exists()
+    if !shared.names_node()
+        && projects::find(shared.mesh.as_ref())?.is_some()
+        && !shared.data_dir.join("mesh").exists()
     {
         return Ok(true);
     }

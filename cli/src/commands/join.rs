@@ -31,7 +31,7 @@ pub struct Arguments {
     /// Token itself, as the first release took it.
     #[arg(hide = true, conflicts_with = "token_file")]
     token: Option<String>,
-    /// Leave the mesh with this id first, from whose archive the new one was made. The services keep running.
+    /// Leave the mesh with this id first, from whose archive the new one was made, or which this server is to join anew. The services keep running.
     #[arg(long, value_name = "MESH")]
     instead_of: Option<MeshId>,
     /// File that contains the token, instead of standard input.
@@ -67,7 +67,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let granted = token.terms().map_err(Failed::refused)?.role;
     let role = if arguments.witness { MemberRole::Witness } else { granted };
     crate::package::install_if_missing(shared)?;
-    if let Some(old) = arguments.instead_of.filter(|old| *old != token.mesh) {
+    let is_out = arguments.instead_of == Some(token.mesh)
+        && shared.client().status().await.is_ok_and(|it| it.node.is_none());
+    if let Some(old) = arguments.instead_of.filter(|old| *old != token.mesh || is_out) {
         leave(shared, old)?;
     }
     let mesh = joining::join(&shared.data_dir, &token, role).map_err(|error| match error {

@@ -27,7 +27,7 @@ const ATTEMPTS_MAX: usize = 3;
 /// Drain this server and take it out of the mesh, before its machine is deleted.
 ///
 /// Waits until its groups can do without it, and its balancers send no more requests. Its join token stays valid for other servers.
-/// To come back, the machine must join anew, with an empty data directory.
+/// `baton server add` brings it back as a new server.
 ///
 /// Example:  baton leave
 #[derive(Debug, clap::Args)]

@@ -16,7 +16,7 @@ use crate::laptop::Laptop;
 use crate::laptop::relay::{Feed, Relay};
 use crate::signals::{Signals, unheard};
 use crate::ssh::mesh::Mesh;
-use crate::ssh::{Remote, destination, quoted};
+use crate::ssh::{Remote, destination};
 
 /// Passes the command on to a shell, which finds it in the directory of the release or in the search path. The shell stays,
 /// because systemd counts some signals as success.
@@ -60,18 +60,10 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
             Some(host) => Arc::new(Remote::open(laptop.login_of(&host))?),
             None => server_of(laptop, group.clone()).await?,
         };
-        let group = group.group.map(|it| format!("--group={it}"));
-        let words = ["run".to_owned()]
-            .into_iter()
-            .chain(group)
-            .chain(["--".to_owned()])
-            .chain(command.iter().map(|it| it.to_string_lossy().into_owned()));
-        return Relay::new(words).with_input(Feed::Own).status(&server).await.map(code_of);
+        return relayed(&server, group, command).await;
     }
     if let Some(host) = on {
-        let words: Vec<_> = command.iter().map(|word| quoted(&word.to_string_lossy())).collect();
-        let script = format!("exec baton run{} -- {}", group.as_option(), words.join(" "));
-        return Err(Remote::connect(host.as_str())?.hand_over(&script, has_terminal()));
+        return relayed(&Remote::connect(host.as_str())?, group, command).await;
     }
     let group = group.resolve(&shared.client()).await?;
     match shared.client().environment(&group).await? {
@@ -152,6 +144,23 @@ async fn follow(run: Command, unit: &str) -> Result<ExitCode, Failed> {
 
 fn cannot_run(error: &std::io::Error) -> Failed {
     Failed::error(format!("the command cannot be run: {error}"))
+}
+
+/// Runs the command on another server, with the input of this process.
+async fn relayed(
+    server: &Remote,
+    group: GroupOption,
+    command: Vec<OsString>,
+) -> Result<ExitCode, Failed> {
+    let words = ["run".to_owned()]
+        .into_iter()
+        .chain(group.group.map(|it| format!("--group={it}")))
+        .chain(["--".to_owned()]);
+    Relay::new(words.map(OsString::from).chain(command))
+        .with_input(Feed::Own)
+        .status(server)
+        .await
+        .map(code_of)
 }
 
 fn has_terminal() -> bool {

@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
-use std::process::Stdio;
 
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
@@ -73,11 +72,7 @@ async fn through_tunnel(shared: &Shared, server: &Remote) -> Outcome {
     done(shared.output, json!({"link": link, "seconds": answer["seconds"]}), &words);
     // This ends with the connection, which closes its input.
     let (input, _open) = std::io::pipe().map_err(Failed::error)?;
-    let waiting = server.start(
-        "exec cat",
-        Input::File(OwnedFd::from(input).into()),
-        (Stdio::null(), Stdio::null()),
-    )?;
+    let waiting = server.start("exec cat", Input::File(OwnedFd::from(input).into()))?;
     relay::wait(server, waiting).await.map(|_| Exit::Done)
 }
 

@@ -32,14 +32,27 @@ impl Laptop {
     pub fn find(shared: &Shared) -> Result<Option<Self>, Failed> {
         let named = Vec::from_iter(shared.named_servers());
         if named.is_empty() {
-            let found = if shared.names_node() { None } else { projects::find()? };
+            let found =
+                if shared.names_node() { None } else { projects::find(shared.mesh.as_ref())? };
+            if let Some(name) =
+                shared.mesh.as_ref().filter(|_| found.is_none() && !relay::is_relayed())
+            {
+                return Err(Failed::refused(format!(
+                    "no servers of the mesh {name} are known for this directory. To name them: baton --mesh {name} connect USER@SERVER"
+                )));
+            }
+            if let Some(name) = found.as_ref().and_then(|(_, it)| it.name.as_ref())
+                && !projects::meshes()?.is_empty()
+            {
+                tell_line(&format!("in the mesh {name}:"));
+            }
             return Ok(found.map(|(directory, project)| Self {
                 project,
                 directory: Some(directory),
                 is_named: false,
             }));
         }
-        let found = projects::find()?
+        let found = projects::find(shared.mesh.as_ref())?
             .filter(|(_, project)| named.iter().all(|it| project.known_login(it).is_some()));
         let (directory, mut project) =
             found.map_or_else(Default::default, |(directory, project)| (Some(directory), project));
@@ -83,6 +96,12 @@ impl Laptop {
                 all.first().map_or("SERVER", |it| &it.host)
             ))),
         }
+    }
+
+    /// Changes what the project knows of its servers, if these are a project's.
+    pub fn note(&self, edit: impl FnOnce(&mut Project)) -> Result<(), Failed> {
+        let Some(directory) = &self.directory else { return Ok(()) };
+        projects::change((directory, self.project.name.as_ref()), edit).map(drop)
     }
 
     /// Returns the login for a server that a person or the mesh has named. A new name gets the user of the first server.

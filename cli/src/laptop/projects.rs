@@ -10,12 +10,17 @@ use std::path::{Path, PathBuf};
 use baton_api::exit::Failed;
 use baton_files::access::Access;
 use baton_files::{file, saved};
+use baton_protocol::id::MeshName;
 use serde::{Deserialize, Serialize};
 
 use crate::ssh::login::Login;
+use crate::ssh::without_user;
 
 /// Servers of `baton init` through which a laptop works. Each gets a key that signs releases.
 pub const ENTRIES_MAX: usize = 3;
+
+/// Servers that a command tries. Each dead one costs ten seconds.
+const LISTED_MAX: usize = 5;
 
 /// Size of the file.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -28,6 +33,12 @@ pub struct Project {
     /// Logins of all servers that this machine has set up, by their names in the mesh.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logins: BTreeMap<String, Login>,
+    /// Name of the mesh, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<MeshName>,
+    /// Further meshes of the project, which `--mesh` chooses.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    others: BTreeMap<MeshName, Self>,
 }
 
 impl Project {
@@ -37,14 +48,45 @@ impl Project {
         self.logins.get(server).or_else(typed).cloned()
     }
 
-    /// Lets commands run on `successor` where they have run on the replaced server `old`.
-    pub fn succeed(&mut self, old: &str, successor: &str) {
-        let (Some(old), Some(new)) = (self.known_login(old), self.known_login(successor)) else {
-            return;
-        };
-        if old.host != new.host && self.hosts().contains(&old.host.as_str()) {
-            self.entries.retain(|it| it.host != old.host && it.host != new.host);
-            self.entries.push(new);
+    /// Returns a project that reaches the mesh `name` through one server.
+    pub fn of(name: &MeshName, entry: Login) -> Self {
+        Self { name: Some(name.clone()), entries: vec![entry], ..Self::default() }
+    }
+
+    /// Lets commands also run on a new member, after the others.
+    pub fn enlist(&mut self, login: Login) {
+        if self.entries.len() < LISTED_MAX
+            && self.entries.iter().all(|it| it.destination != login.destination)
+        {
+            self.entries.push(login);
+        }
+    }
+
+    /// Forgets a server that is out of the mesh, by its name there or as it was typed. If it was the last of the list, the other known ones follow.
+    pub fn forget(&mut self, server: &str) {
+        let gone = self.known_login(server).map(|it| it.destination);
+        let stays =
+            |it: &Login| Some(&it.destination) != gone.as_ref() && without_user(&it.host) != server;
+        self.entries.retain(stays);
+        self.logins.retain(|_, it| stays(it));
+        if self.entries.is_empty() {
+            self.entries.extend(self.logins.values().take(LISTED_MAX).cloned());
+        }
+    }
+
+    /// Returns the names of the project's meshes, if it has several.
+    fn meshes(&self) -> Vec<&MeshName> {
+        self.name.iter().chain(self.others.keys()).filter(|_| !self.others.is_empty()).collect()
+    }
+
+    /// Returns the mesh that `--mesh` has chosen. Without that option, it is the first one that the project had.
+    fn chosen(&mut self, mesh: Option<&MeshName>) -> &mut Self {
+        match mesh.filter(|it| self.name.as_ref() != Some(it)) {
+            Some(name) => self
+                .others
+                .entry(name.clone())
+                .or_insert_with(|| Self { name: Some(name.clone()), ..Self::default() }),
+            None => self,
         }
     }
 
@@ -88,17 +130,29 @@ pub fn present_directory() -> Result<PathBuf, Failed> {
         .map_err(|error| Failed::error(format!("the present directory: {error}")))
 }
 
-/// Returns the project of the present directory, or of the nearest one above it.
-pub fn find() -> Result<Option<(PathBuf, Project)>, Failed> {
+/// Returns the servers of `mesh` for the present directory, or for the nearest one above it that has any.
+pub fn find(mesh: Option<&MeshName>) -> Result<Option<(PathBuf, Project)>, Failed> {
     let (Some(path), Ok(present)) = (path(), present_directory()) else { return Ok(None) };
     let mut projects = read(&path)?;
     Ok(present.ancestors().find_map(|it| {
-        projects.remove_entry(it).filter(|(_, project)| !project.entries.is_empty())
+        let (directory, mut project) = projects.remove_entry(it)?;
+        Some((directory, project.chosen(mesh).clone())).filter(|(_, it)| !it.entries.is_empty())
     }))
 }
 
-/// Changes the project of a directory, and returns it.
-pub fn change(directory: &Path, edit: impl FnOnce(&mut Project)) -> Result<Project, Failed> {
+/// Returns the names of the meshes of the present project, if it has several.
+pub fn meshes() -> Result<Vec<MeshName>, Failed> {
+    let (Some(path), Ok(present)) = (path(), present_directory()) else { return Ok(Vec::new()) };
+    let projects = read(&path)?;
+    let nearest = present.ancestors().find_map(|it| projects.get(it));
+    Ok(nearest.into_iter().flat_map(Project::meshes).cloned().collect())
+}
+
+/// Changes the servers of `mesh` for a directory, and returns them.
+pub fn change(
+    (directory, mesh): (&Path, Option<&MeshName>),
+    edit: impl FnOnce(&mut Project),
+) -> Result<Project, Failed> {
     let path = path().ok_or_else(|| {
         Failed::refused("HOME is not set, so no server can be remembered: use --ssh")
     })?;
@@ -109,8 +163,35 @@ pub fn change(directory: &Path, edit: impl FnOnce(&mut Project)) -> Result<Proje
     lock.lock().map_err(failed)?;
     let mut projects = read(&path)?;
     let mut project = projects.remove(directory).unwrap_or_default();
-    edit(&mut project);
-    projects.extend((!project.entries.is_empty()).then(|| (directory.to_owned(), project.clone())));
+    let chosen = project.chosen(mesh);
+    let others = std::mem::take(&mut chosen.others);
+    edit(chosen);
+    chosen.others = others;
+    let changed = chosen.clone();
+    project.others.retain(|_, it| !it.entries.is_empty());
+    projects.extend(
+        (!project.entries.is_empty() || !project.others.is_empty())
+            .then(|| (directory.to_owned(), project)),
+    );
     file::replace(&path, &toml::to_string(&projects).map_err(Failed::error)?).map_err(failed)?;
-    Ok(project)
+    Ok(changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_list_follows_the_servers_and_is_never_left_empty() {
+        let mut project = Project::of(&"acme".parse().unwrap(), "dev@prod-a".into());
+        project.logins = [("web1", "dev@prod-a"), ("lb1", "dev@lb1")]
+            .map(|(name, it)| (name.to_owned(), it.into()))
+            .into();
+        project.enlist("dev@web2".into());
+        project.enlist("dev@web2".into());
+        project.forget("web1");
+        assert_eq!(project.hosts(), ["dev@web2"]);
+        project.forget("web2");
+        assert_eq!(project.hosts(), ["dev@lb1"]);
+    }
 }

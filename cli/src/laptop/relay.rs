@@ -1,26 +1,28 @@
 //! Command of a laptop on a server: the same program runs there with the same words, and a variable tells it so.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus};
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_node::deploy::Typed;
 use baton_protocol::id::ChunkHash;
 use baton_source::git::Repository;
-use rustix::process::{Signal, getpid, kill_process};
+use rustix::process::{Pid, Signal, getpid, kill_process};
 
 use crate::signals::{Signals, unheard};
-use crate::ssh::{Input, Remote, quoted};
+use crate::ssh::shell::{pass_on, quoted_bytes};
+use crate::ssh::{Input, Remote};
 
 /// Variable that is set for a relayed command. Its value is the id of an upload, which stands for the files that the command names.
 const RELAYED: &str = "BATON_RELAYED";
 
 /// Command to run on a server.
 pub struct Relay {
-    words: Vec<String>,
+    words: Vec<OsString>,
     upload: Option<ChunkHash>,
     input: Feed,
 }
@@ -39,7 +41,7 @@ pub enum Feed {
 }
 
 impl Relay {
-    pub fn new(words: impl IntoIterator<Item: Into<String>>) -> Self {
+    pub fn new(words: impl IntoIterator<Item: Into<OsString>>) -> Self {
         Self {
             words: words.into_iter().map(Into::into).collect(),
             upload: None,
@@ -79,10 +81,11 @@ impl Relay {
 
     /// Returns the command with another value for an option that it has.
     pub fn with_option(mut self, option: &str, value: Option<&str>) -> Self {
-        let is_it = |word: &String| word.split('=').next() == Some(option);
+        let is_it = |word: &OsString| word.to_string_lossy().split('=').next() == Some(option);
         if let Some((at, value)) = self.words.iter().position(is_it).zip(value) {
             let taken = if self.words.get(at).is_some_and(|it| it == option) { 2 } else { 1 };
-            self.words.splice(at..self.words.len().min(at + taken), [format!("{option}={value}")]);
+            self.words
+                .splice(at..self.words.len().min(at + taken), [format!("{option}={value}").into()]);
         }
         self
     }
@@ -93,7 +96,7 @@ impl Relay {
 
     /// Returns the shell's words for the command.
     pub fn line(&self) -> String {
-        let words = String::from_iter(self.words.iter().map(|it| format!(" {}", quoted(it))));
+        let words = String::from_iter(self.words.iter().map(|it| format!(" {}", quoted_bytes(it))));
         format!(
             "env {RELAYED}={} baton{words}",
             self.upload.map(|it| it.to_string()).unwrap_or_default()
@@ -120,7 +123,7 @@ impl Relay {
             }
         };
         let running = match input {
-            Some(input) => server.start(&script, input, (Stdio::inherit(), Stdio::inherit()))?,
+            Some(input) => server.start(&script, input)?,
             None => server.start_at_terminal(&script)?,
         };
         wait(server, running).await
@@ -132,13 +135,16 @@ impl Relay {
     }
 }
 
-/// Waits for a command on a server. A signal ends the wait, and the end of the connection then ends the command.
-pub async fn wait(server: &Remote, mut running: Child) -> Result<ExitStatus, Failed> {
-    let mut signals = Signals::catch()?;
+/// Passes on the output of a command on a server, and waits for its end. A signal ends `ssh`, and the end of the connection then ends the command.
+pub async fn wait(server: &Remote, running: Child) -> Result<ExitStatus, Failed> {
+    let (mut signals, ssh) = (Signals::catch()?, Pid::from_child(&running));
     let status = tokio::select! {
         biased;
-        signal = signals.next() => return Ok(ExitStatus::from_raw(signal.as_raw())),
-        ended = tokio::task::spawn_blocking(move || running.wait()) => ended.map_err(Failed::error)?.map_err(Failed::error)?,
+        signal = signals.next() => {
+            let _ = kill_process(ssh, Signal::TERM);
+            return Ok(ExitStatus::from_raw(signal.as_raw()));
+        }
+        ended = tokio::task::spawn_blocking(move || pass_on(running, &mut io::stdout(), &mut io::stderr())) => ended.map_err(Failed::error)?.map_err(Failed::error)?,
     };
     server.check_connection(status).map(|()| status)
 }
@@ -148,14 +154,14 @@ fn typed_words() -> Result<Vec<String>, Failed> {
     words.map(without_ssh).map_err(|word| Failed::refused(format!("{word:?} is not text in UTF-8")))
 }
 
-/// Removes the option that names the server. An older baton there would not know it.
+/// Removes the options that name the server. An older baton there would not know them.
 fn without_ssh(words: Vec<String>) -> Vec<String> {
     let (mut words, mut kept) = (words.into_iter(), Vec::new());
     while let Some(word) = words.next() {
         match word.as_str() {
-            "--ssh" => drop(words.next()),
+            "--ssh" | "--mesh" => drop(words.next()),
             "--" => kept.extend([word].into_iter().chain(&mut words)),
-            _ if word.starts_with("--ssh=") => {}
+            _ if word.starts_with("--ssh=") || word.starts_with("--mesh=") => {}
             _ => kept.push(word),
         }
     }

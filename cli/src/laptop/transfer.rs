@@ -1,35 +1,40 @@
 //! Files that a command of a laptop names: to the server, and from it.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind};
+use std::io::{self, BufReader, BufWriter, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::Output;
 
 use baton_api::exit::{Failed, Outcome};
-use baton_api::view::{Status, bytes};
+use baton_api::view::{PastRollout, Status, bytes};
 use baton_node::deploy::Typed;
+use baton_protocol::trust::credential::{Rights, Scope};
 use baton_source::Source;
 use baton_source::member::may_build;
 use baton_source::upload::Upload;
 use baton_source::upload::cache::Cache;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Laptop;
 use super::relay::{self, Relay};
 use crate::context::Shared;
 use crate::group_option::GroupOption;
+use crate::lost_commit;
 use crate::output::tell_line;
 use crate::source_options::Files;
-use crate::ssh::{BEGINNING, Ended, Input, Remote, last_line, marked};
+use crate::ssh::mesh::Step;
+use crate::ssh::shell::pass_on;
+use crate::ssh::{Ended, Input, Remote, last_line};
 
 /// Runs the typed command on a server, after the upload of its files if it names any. If these are to be built for a group that has a
-/// builder, that is the server.
+/// builder, that is the server. `meant_for` is the group whose release they are to replace.
 pub async fn relay_with(
     shared: &Shared,
     laptop: &Laptop,
     files: Files,
     built_for: Option<GroupOption>,
+    meant_for: Option<&GroupOption>,
 ) -> Outcome {
     if !files.are_named() {
         return Relay::typed()?.run(&laptop.enter()?).await;
@@ -39,6 +44,13 @@ pub async fn relay_with(
     source.check(&caller, version.as_ref())?;
     let source = source.for_upload(&caller, builds, &asset)?;
     let mut server = laptop.enter()?;
+    // The command itself says what is wrong with the daemon or with the group.
+    if let Some(group) = meant_for.filter(|_| Path::new(&what).is_dir() && source.origin.is_some())
+        && let Ok(past) = server
+            .ask::<Vec<PastRollout>>(&format!("rollout list{}", group.as_option()), Input::Nothing)
+    {
+        lost_commit::warn(Path::new(&what), &past);
+    }
     if let Some(group) = built_for.filter(|_| may_build(&source)) {
         server = builder_of(laptop, &server, group)?.unwrap_or(server);
     }
@@ -65,11 +77,17 @@ fn builder_of(
         && !laptop.is_named
         && node.as_ref().is_some_and(|it| !settings.servers.contains(it))
     {
-        // Only the servers of the project's list have a key that signs releases.
+        let may_release = |it: &Remote| {
+            let key = it.ask::<Option<(Value, Rights)>>(
+                "setup-step",
+                Input::Text(&json!(Step::OwnKey).to_string()),
+            );
+            key.is_ok_and(|it| it.is_some_and(|(_, rights)| rights != Rights::orders(Scope::All)))
+        };
         let logins = settings.servers.iter().map(|it| laptop.login_of(it));
         return Ok(logins
             .filter(|it| laptop.project.hosts().contains(&it.host.as_str()))
-            .find_map(|it| Remote::open(it).ok()));
+            .find_map(|it| Remote::open(it).ok().filter(may_release)));
     }
     let builder = settings.builder;
     let Some(builder) = builder.filter(|it| node.as_ref() != Some(it)) else { return Ok(None) };
@@ -87,11 +105,7 @@ pub fn upload(shared: &Shared, server: &Remote, source: Source) -> Result<Relay,
     let upload = tokio::task::block_in_place(|| Upload::of(&source))?;
     let (input, sending) = io::pipe().map_err(Failed::error)?;
     let script = format!("exec {}", Relay::new(["receive"]).line());
-    let mut running = server.start(
-        &script,
-        Input::File(OwnedFd::from(input).into()),
-        (Stdio::piped(), Stdio::piped()),
-    )?;
+    let mut running = server.start(&script, Input::File(OwnedFd::from(input).into()))?;
     let answers =
         BufReader::new(running.stdout.take().ok_or_else(|| Failed::error("ssh has no output"))?);
     let meter = shared.caller().console.meter();
@@ -137,15 +151,12 @@ pub fn named_file(path: &Path) -> Result<Source, Failed> {
 }
 
 /// Runs a script whose output goes into a file. Returns the JSON in the last line of its errors, and prints the lines before that.
-pub fn download(server: &Remote, script: &str, file: File) -> Result<Value, Failed> {
-    let mut running =
-        server.start(&marked(script), Input::Nothing, (Stdio::piped(), Stdio::piped()))?;
-    let content = running.stdout.take().ok_or_else(|| Failed::error("ssh has no output"))?;
-    let copying = std::thread::spawn(move || copy_content(BufReader::new(content), file));
-    let output =
-        tokio::task::block_in_place(|| running.wait_with_output()).map_err(Failed::error)?;
-    let copied = copying.join().map_err(|_| Failed::error("the download has failed"))?;
-    copied.map_err(|error| Failed::error(format!("the download cannot be written: {error}")))?;
+pub fn download(server: &Remote, script: &str, mut file: File) -> Result<Value, Failed> {
+    let (running, mut stderr) = (server.start(script, Input::Nothing)?, Vec::new());
+    let status = tokio::task::block_in_place(|| pass_on(running, &mut file, &mut stderr));
+    let status = status
+        .map_err(|error| Failed::error(format!("the download cannot be written: {error}")))?;
+    let output = Output { status, stdout: Vec::new(), stderr };
     server.check_connection(output.status)?;
     let ended = Ended::of(&output);
     if !ended.succeeded {
@@ -155,10 +166,4 @@ pub fn download(server: &Remote, script: &str, file: File) -> Result<Value, Fail
     let lines = Vec::from_iter(ended.stderr.trim().lines());
     lines.iter().take(lines.len() - usize::from(result.is_some())).for_each(|line| tell_line(line));
     Ok(result.unwrap_or_default())
-}
-
-fn copy_content(mut content: impl BufRead, mut file: File) -> io::Result<u64> {
-    let _ =
-        (&mut content).split(b'\n').map_while(Result::ok).find(|line| line == BEGINNING.as_bytes());
-    io::copy(&mut content, &mut file)
 }

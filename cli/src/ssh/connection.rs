@@ -13,8 +13,9 @@ use baton_files::access::{self, Access};
 use tempfile::TempDir;
 
 use super::login::Login;
+use super::shell::for_any_shell;
 use super::sudo::{Found, PROBE};
-use super::{NO_CONNECTION, OPTIONS, caller, quoted, ssh};
+use super::{NO_CONNECTION, OPTIONS, caller, ssh};
 
 /// Bytes that the start files of a login may print.
 const NOISE_BYTES_MAX: u64 = 1024 * 1024;
@@ -73,12 +74,7 @@ impl Connection {
         ssh.args(["-oControlMaster=yes", "-oControlPersist=no", "-oClearAllForwardings=yes", "-S"])
             .arg(directory.path().join("socket"));
         ssh.args((!may_ask()).then_some("-oBatchMode=yes")).args(OPTIONS).args(login.options());
-        ssh.args([
-            "-T",
-            "--",
-            &login.destination,
-            &format!("sh -c {}", quoted(&format!("{PROBE}exec cat"))),
-        ]);
+        ssh.args(["-T", "--", &login.destination, &for_any_shell(&format!("{PROBE}exec cat"))]);
         ssh.stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Access::Private.file(directory.path().join("errors"))?);

@@ -7,8 +7,9 @@ use baton_api::exit::Failed;
 use super::login::Login;
 use super::{last_line, without_user};
 
-/// Prints one line with the state of baton's daemon, and with `root`, `sudo`, or the reason why `sudo` refuses.
-pub const PROBE: &str = r#"if [ "$(id -u)" = 0 ]; then way=root; else way=$(LC_ALL=C sudo -n true 2>&1) && way=sudo; fi
+/// Prints one line with the state of baton's daemon, and with `root`, `sudo`, or the reason why `sudo` refuses. With `log_input`, `sudo`
+/// would leave the input non-blocking.
+pub const PROBE: &str = r#"if [ "$(id -u)" = 0 ]; then way=root; else way=$(LC_ALL=C sudo -n true </dev/null 2>&1) && way=sudo; fi
 printf '\nbaton login: %s: %s\n' "$(systemctl is-active baton 2>/dev/null)" "$(printf %s "$way" | tail -n 1)"
 "#;
 
@@ -50,6 +51,11 @@ impl Found {
             {
                 Ok(Root::Password(OnceLock::new()))
             }
+            why if why.contains("must have a tty") => Err(Failed::refused(format!(
+                "{}: its sudo demands a terminal. Remove `Defaults requiretty` from its sudoers, or name root@{}",
+                login.host,
+                without_user(&login.destination)
+            ))),
             why => Err(Failed::refused(format!(
                 "{}: this login cannot become root: {why}. Name root@{}, or allow sudo without a password there",
                 login.host,

@@ -145,7 +145,15 @@ impl Source {
             (false, true) => Ok(self),
             // The directory of an asset has any name, and its files are built.
             (false, false) if asset.asset.is_some() => Ok(self),
-            (false, false) => definition::refuse_unbuilt(&self.path).map(|()| self),
+            (false, false) => {
+                definition::refuse_unbuilt(&self.path)?;
+                if baton_files::runnable::service_file(&self.path)
+                    .is_ok_and(|it| it.build.is_some())
+                {
+                    caller.tell(|| "the [build] of baton.toml is skipped, and the files are taken as they are. To run it, add --build".to_owned());
+                }
+                Ok(self)
+            }
         }
     }
 

@@ -115,7 +115,7 @@ pub enum Refusal {
     #[error(
         "the key {key} of this server may sign {rights}, and not this order; where the mesh was founded, make a key with \
          the old rights and the new one (baton credential new NAME {option} ...), and store it here in place of {key}: \
-         baton credential use"
+         baton credential use. If the founding server is lost: baton recover"
     )]
     OtherGroup {
         /// Key that signed the order.

@@ -225,7 +225,15 @@ impl Node {
     fn named(&self, name: &NodeName) -> Result<NodeId, Failure> {
         let found = self.fleet().members().iter().find(|(_, member)| member.name == *name);
         let found = found.map(|(node, _)| *node);
-        found.ok_or_else(|| Failure::Refused(format!("there is no node {name}")))
+        found.ok_or_else(|| {
+            let mut known =
+                Vec::from_iter(self.fleet().members().values().map(|it| it.name.as_str()));
+            known.sort_unstable();
+            Failure::Refused(format!(
+                "there is no node {name}. The mesh has {}",
+                crate::text::shorten(&known.join(", "), 300)
+            ))
+        })
     }
 
     fn named_or_this(&self, name: Option<NodeName>) -> Result<NodeId, Failure> {

@@ -91,7 +91,7 @@ pub struct SetArguments {
     strategy: Option<Strategy>,
     /// Stages of a rollout, as growing percentages: 5,25,100.
     #[arg(long, value_delimiter = ',', value_parser = parse_percent)]
-    stages: Option<Vec<Percent>>,
+    stages: Option<Vec<Option<Percent>>>,
     /// Length of the pause after each stage but the last, or before the switch to green.
     #[arg(long, value_parser = parse_duration)]
     soak: Option<Duration>,
@@ -385,7 +385,7 @@ mod tests {
     fn a_decimal_comma_is_not_taken_for_a_list() {
         let stages =
             |text: &str| percentages(&parsed(&[format!("--stages={text}")]).stages.unwrap());
-        assert_eq!(stages("10,50,100%"), Ok(vec![10, 50, 100]));
+        assert_eq!(stages("10,50,100%,"), Ok(vec![10, 50, 100]));
         assert!(stages("2,5%,100%").is_err());
     }
 

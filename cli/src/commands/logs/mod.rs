@@ -3,8 +3,6 @@
 mod reader;
 mod since;
 
-use std::process::Stdio;
-
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::output::OutputQuery;
 use baton_api::request::Lines;
@@ -107,9 +105,13 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let client = shared.client();
     let server = match &arguments.on {
         Some(host) if !relay::is_relayed() && !answers_in_mesh(shared, host, &arguments).await => {
-            return Err(
-                Remote::connect(host.as_str())?.hand_over(&arguments.script(shared.output), false)
-            );
+            let server = Remote::connect(host.as_str())?;
+            return relay::wait(
+                &server,
+                server.start(&arguments.script(shared.output), Input::Nothing)?,
+            )
+            .await
+            .map(Exit::of);
         }
         None if arguments.here => client.status().await?.node,
         named => named.clone(),
@@ -148,11 +150,7 @@ async fn from_laptop(shared: &Shared, laptop: &Laptop, arguments: &Arguments) ->
         }
     }
     let server = Remote::open(laptop.login_of(host))?;
-    let running = server.start(
-        &arguments.script(shared.output),
-        Input::Nothing,
-        (Stdio::inherit(), Stdio::inherit()),
-    )?;
+    let running = server.start(&arguments.script(shared.output), Input::Nothing)?;
     relay::wait(&server, running).await.map(Exit::of)
 }
 

@@ -51,7 +51,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
                 files.what
             )));
         }
-        return transfer::relay_with(shared, laptop, files, None).await;
+        return transfer::relay_with(shared, laptop, files, None, None).await;
     }
     let source = match transfer::uploaded()? {
         Some(source) => source,

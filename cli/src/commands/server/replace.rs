@@ -108,10 +108,8 @@ async fn by_ssh(
         }
         lines.push(format!("the key of the old {name} is still valid. If others may have its disk, read: baton key remove --help"));
     }
-    if let Some(directory) = shared.laptop.as_ref().and_then(|it| it.directory.as_ref()) {
-        crate::laptop::projects::change(directory, |project| {
-            project.succeed(name.as_str(), successor.as_str())
-        })?;
+    if let Some(laptop) = shared.laptop.as_ref().filter(|_| successor != *name) {
+        laptop.note(|project| project.forget(name.as_str()))?;
     }
     let server = Server { name: successor.to_string(), access, reloads: false };
     let mut told = Vec::new();

@@ -50,8 +50,10 @@ impl Servers {
         package: Vec<PathBuf>,
         gives_keys: bool,
     ) -> Result<Vec<(NodeName, Mesh)>, Failed> {
+        let taken = Vec::from_iter(mesh.nodes().await?.into_iter().map(|it| it.name));
         Self::enter(shared, mesh, Self::members(hosts, package))
             .await?
+            .checked(&taken)?
             .with_keys(gives_keys)
             .add(shared, mesh)
             .await
@@ -61,7 +63,10 @@ impl Servers {
     pub async fn enter(shared: &Shared, mesh: &Mesh, new: Self) -> Result<Connected, Failed> {
         if !mesh.take::<bool>(Step::CanAdmit).await? {
             return Err(Failed::refused(
-                "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover",
+                match mesh {
+                    Mesh::There(server) => format!("only the server that founded the mesh can let a new one in, and {0} is another. If the founder is lost: baton --ssh {0} recover", server.host),
+                    Mesh::Here(_) => "only the server that founded the mesh can let a new one in: run this there. If it is lost: baton recover".to_owned(),
+                },
             ));
         }
         if shared.laptop.is_some() { new.open() } else { new.connect().await }
@@ -107,9 +112,14 @@ impl Servers {
             }
         }
         match failures.is_empty() {
-            true => {
-                Ok(Connected { offer, here: Vec::new(), servers, founder: None, gives_keys: true })
-            }
+            true => Ok(Connected {
+                offer,
+                here: Vec::new(),
+                servers,
+                founder: None,
+                gives_keys: true,
+                is_from_laptop: true,
+            }),
             false => Err(Failed::refused(format!("{}\nNothing was changed", failures.join("\n")))),
         }
     }
@@ -130,7 +140,14 @@ impl Servers {
             }
         }
         if failures.is_empty() {
-            return Ok(Connected { offer, here, servers, founder: None, gives_keys: true });
+            return Ok(Connected {
+                offer,
+                here,
+                servers,
+                founder: None,
+                gives_keys: true,
+                is_from_laptop: false,
+            });
         }
         let mut lines: Vec<_> = failures.into_iter().map(|failed| failed.message).collect();
         if lines.iter().filter(|line| line.contains(UNKNOWN_HOST_KEY)).count() > 1 {

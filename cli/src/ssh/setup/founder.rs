@@ -17,7 +17,12 @@ use crate::ssh::mesh::{Mesh, Step};
 impl Connected {
     /// Founds the mesh on the first member, unless one has founded it already, or this directory knows it.
     pub async fn found_there(&mut self, shared: &Shared, name: &MeshName) -> Result<Mesh, Failed> {
-        let known = self.lead_with_known(name)?;
+        if let Some(other) = shared.mesh.as_ref().filter(|it| *it != name) {
+            return Err(Failed::refused(format!(
+                "--mesh names {other}, and this command {name}. Give both the same name"
+            )));
+        }
+        let known = self.lead_with_known(name, shared.mesh.as_ref())?;
         let (host, remote) = self.servers.remove(self.find_founder()?);
         if known.is_some() && MeshOfServer::of(&remote)? != known {
             return Err(known::refusal(&format!(
@@ -57,9 +62,9 @@ impl Connected {
             if present.is_none() { "has founded the mesh" } else { "was in the mesh already" },
         );
         // From now on, `baton doctor` can say why another server does not get in.
-        projects::change(&projects::present_directory()?, |project| {
+        projects::change((&projects::present_directory()?, shared.mesh.as_ref()), |project| {
             if known.is_none() {
-                *project = Project { entries: vec![host.login.clone()], ..Project::default() };
+                *project = Project::of(name, host.login.clone());
             }
         })?;
         self.founder =
@@ -89,7 +94,7 @@ pub(super) fn remember(shared: &Shared, servers: &[Joined]) -> Result<(), Failed
     let (entries, logins) =
         (members.take(ENTRIES_MAX).map(|it| it.host.login.clone()).collect(), logins(servers)?);
     let directory = projects::present_directory()?;
-    let project = projects::change(&directory, |project| {
+    let project = projects::change((&directory, shared.mesh.as_ref()), |project| {
         project.entries = entries;
         project.logins.extend(logins);
     })?;

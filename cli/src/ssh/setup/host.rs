@@ -16,12 +16,14 @@ pub struct Host {
     pub role: MemberRole,
     /// Configuration that an inventory has for the server.
     pub config: Option<String>,
+    /// Name that the server is to get in place of its host name.
+    pub name: Option<baton_protocol::id::NodeName>,
 }
 
 impl Host {
     /// Returns a server that is named like a destination of `ssh`.
     pub fn named(destination: &str, role: MemberRole) -> Self {
-        Self { login: destination.into(), role, config: None }
+        Self { login: destination.into(), role, config: None, name: None }
     }
 
     /// Returns whether this is the server on which the command runs, by its names and addresses. An inventory has that

@@ -13,14 +13,14 @@ use crate::ssh::{Input, Remote};
 
 /// Mesh that a server is in.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
-pub(super) struct MeshOfServer {
-    mesh: String,
-    name: String,
+pub struct MeshOfServer {
+    pub mesh: String,
+    pub name: String,
 }
 
 impl MeshOfServer {
     /// Reads the file of a server, whose daemon need not run. Returns `None` if the server is in no mesh.
-    pub(super) fn of(server: &Remote) -> Result<Option<Self>, Failed> {
+    pub fn of(server: &Remote) -> Result<Option<Self>, Failed> {
         let lines =
             server.run("grep -sE '^(mesh|name) = ' /var/lib/baton/mesh", Input::Nothing)?.stdout;
         let read = (!lines.is_empty()).then(|| toml::from_str(&lines)).transpose();
@@ -33,7 +33,7 @@ impl MeshOfServer {
 /// Returns the refusal to put another mesh in the place of the known one.
 pub(super) fn refusal(why: &str) -> Failed {
     Failed::refused(format!(
-        "{why}. Nothing was changed. To found another mesh, go to another directory, or first forget the known one: baton connect --forget"
+        "{why}. Nothing was changed. For a further mesh of this project, add --mesh with its name. Or first forget the known one: baton connect --forget"
     ))
 }
 
@@ -43,8 +43,9 @@ impl Connected {
     pub(super) fn lead_with_known(
         &mut self,
         name: &MeshName,
+        chosen: Option<&MeshName>,
     ) -> Result<Option<MeshOfServer>, Failed> {
-        let Some((directory, project)) = projects::find()? else { return Ok(None) };
+        let Some((directory, project)) = projects::find(chosen)? else { return Ok(None) };
         let (mut known, mut leaders, mut silent) = (None, Vec::new(), Vec::new());
         for login in &project.entries {
             let named = self
@@ -90,8 +91,17 @@ impl Connected {
         }
         for (login, remote) in leaders.into_iter().rev() {
             let named = self.servers.iter().position(|(_, it)| Arc::ptr_eq(it, &remote));
-            let unnamed =
-                || (Host { login: login.clone(), role: MemberRole::Member, config: None }, remote);
+            let unnamed = || {
+                (
+                    Host {
+                        login: login.clone(),
+                        role: MemberRole::Member,
+                        config: None,
+                        name: None,
+                    },
+                    remote,
+                )
+            };
             let server = named.map_or_else(unnamed, |at| self.servers.remove(at));
             self.servers.insert(0, server);
         }

@@ -3,11 +3,12 @@
 //! Every step first finds out whether it is done already, so the command can be repeated after any failure.
 
 mod arguments;
+mod check;
 mod config;
 mod founder;
 mod host;
 mod inventory;
-mod known;
+pub mod known;
 pub mod server;
 
 use std::future::Future;
@@ -25,7 +26,7 @@ use serde::Serialize;
 use super::login::Login;
 use super::mesh::{LOOK_EVERY, Mesh, Step};
 use crate::context::Shared;
-use crate::laptop::projects::{self, ENTRIES_MAX};
+use crate::laptop::projects::ENTRIES_MAX;
 use crate::output::{Format, print_line, show};
 use crate::package::{Offer, System};
 use crate::ssh::Remote;
@@ -71,6 +72,8 @@ pub struct Connected {
     founder: Option<Joined>,
     /// Whether the new members get keys for orders.
     gives_keys: bool,
+    /// Whether this machine stays outside the mesh.
+    is_from_laptop: bool,
 }
 
 #[derive(Serialize)]
@@ -143,6 +146,12 @@ impl Connected {
         let has_this_one = !self.here.is_empty();
         let (servers, status) = self.join_all(shared, mesh).await?;
         let logins = logins(&servers)?;
+        let members = Vec::from_iter(
+            servers
+                .iter()
+                .filter(|it| it.host.role == MemberRole::Member)
+                .map(|it| it.host.login.clone()),
+        );
         let here = status.node.filter(|_| has_this_one).map(|it| (it, Mesh::Here(shared.clone())));
         let others = logins
             .iter()
@@ -153,8 +162,11 @@ impl Connected {
             .chain(others)
             .map(|(name, access)| Ok((name.parse().map_err(Failed::error)?, access)))
             .collect();
-        if let Some(directory) = shared.laptop.as_ref().and_then(|it| it.directory.as_ref()) {
-            projects::change(directory, |project| project.logins.extend(logins))?;
+        if let Some(laptop) = &shared.laptop {
+            laptop.note(|project| {
+                project.logins.extend(logins);
+                members.into_iter().for_each(|it| project.enlist(it));
+            })?;
         }
         names
     }
@@ -295,8 +307,13 @@ async fn give_keys(
 
 /// Writes the configuration that an inventory has for a server. Returns whether it is new.
 fn configure(shared: &Shared, host: &Host, server: Option<&Remote>) -> Result<bool, Failed> {
-    let Some(text) = &host.config else { return Ok(false) };
-    let written = config::write(server, text)?;
+    let written =
+        host.config.as_ref().map_or(Ok(Written::Same), |text| config::write(server, text))?;
+    if let Some((server, name)) = server.zip(host.name.as_ref())
+        && check::give_name(server, name)?
+    {
+        tell(shared, host, &format!("is called {name}, because another server has its host name"));
+    }
     match written {
         Written::New => tell(shared, host, "configured as in the inventory"),
         Written::Kept => {

@@ -4,7 +4,9 @@ use baton_api::exit::Failed;
 use baton_api::view::Status;
 use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::credential::Rights;
+use baton_protocol::trust::token::JoinToken;
 
+use super::known::MeshOfServer;
 use crate::package::{self, Package, System};
 use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::{Input, Remote, last_line, quoted, without_user};
@@ -93,18 +95,20 @@ pub fn name(server: &Remote) -> Result<String, Failed> {
 /// Lets the server into the mesh.
 pub async fn join(mesh: &Mesh, server: &Remote, role: MemberRole) -> Result<(), Failed> {
     let token: String = mesh.take(Step::Token(role)).await?;
-    let instead = mesh
-        .take::<Option<String>>(Step::Predecessor)
-        .await?
+    // A server that has left sets its old key and state aside.
+    let own = token.parse::<JoinToken>().ok().map(|it| it.mesh.to_string());
+    let has_left = MeshOfServer::of(server)?.is_some_and(|it| Some(it.mesh) == own);
+    let instead = own
+        .filter(|_| has_left)
+        .or(mesh.take::<Option<String>>(Step::Predecessor).await?)
         .map(|old| format!(" --instead-of {}", quoted(&old)));
     let ended =
         server.run(&format!("baton join{}", instead.unwrap_or_default()), Input::Text(&token))?;
     if !ended.succeeded {
         let why = ended.stderr.trim().trim_start_matches("baton: ");
-        return Err(Failed::error(format!(
-            "{}: {why}\nOpen tcp/7400 between all servers",
-            server.host
-        )));
+        let advice =
+            if why.contains("is called") { "" } else { "\nOpen tcp/7400 between all servers" };
+        return Err(Failed::error(format!("{}: {why}{advice}", server.host)));
     }
     Ok(())
 }

@@ -120,6 +120,14 @@ pub fn commit_named(directory: &Path, text: &str) -> Option<String> {
     Some(answer(directory, &question, None)?.trim().to_owned()).filter(|id| id.starts_with(text))
 }
 
+/// Returns whether `directory` is in a repository with its whole history, in which `commit` does not lead to the one that is checked out.
+pub fn is_outside_history(directory: &Path, commit: &str) -> bool {
+    commit.chars().all(|sign| sign.is_ascii_hexdigit())
+        && answer(directory, &["rev-parse", "--is-shallow-repository", "HEAD"], None)
+            .is_some_and(|it| it.starts_with("false"))
+        && answer(directory, &["merge-base", "--is-ancestor", commit, "HEAD"], None).is_none()
+}
+
 /// Returns what git prints; `None` if it fails. A question about a file is asked beside that file, which may be in a submodule.
 fn answer(directory: &Path, question: &[&str], file: Option<&Path>) -> Option<String> {
     let mut git = git(&directory.join(file.and_then(Path::parent).unwrap_or(Path::new(""))));

@@ -19,7 +19,7 @@ use baton_api::exit::{Exit, Failed};
 use command::{ask, git, run, set_secretly, succeeds};
 use local::has_lfs;
 
-pub use local::{commit_named, is_tracked, origin_of, split_by_lfs};
+pub use local::{commit_named, is_outside_history, is_tracked, origin_of, split_by_lfs};
 pub use local::{files, has_untracked, is_ignored, is_refused, lacking};
 
 /// Prefix of a repository on GitHub: `github:OWNER/REPOSITORY@REFERENCE`.

@@ -51,11 +51,7 @@ fn commands_take_and_give_the_files_of_the_laptop_and_sudo_may_ask() {
     let Some(lab) = deployed("") else { return };
     let (laptop, web1) = (&lab[LAPTOP], &lab["web1"]);
     web1.output("sed -i '1i printf Welcome' /home/dev/.bashrc");
-    say(
-        laptop,
-        "baton connect --forget && ! baton status && ! baton connect dev@web1,dev@nowhere",
-        0,
-    );
+    say(laptop, "baton connect --forget && ! baton status && ! baton connect dev@nowhere", 0);
     let [connect, status, audit] = exact_steps(GUIDE, "Name the servers");
     connect.follow(&lab, 0);
     assert_has(&status.run(&lab).code(0).stdout, &["All is well"]);

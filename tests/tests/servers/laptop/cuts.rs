@@ -153,5 +153,7 @@ fn the_next_server_deploys_and_sets_a_secret_while_the_first_is_down() {
     assert_eq!(laptop.typed("baton run --server web3 -- printenv KEY").code(0).stdout, "s3cr3t\n");
     assert_has(&say(laptop, "baton guard -- true", 2), &["baton --ssh dev@web1"]);
     lab["web2"].output("systemctl stop ssh");
+    assert_has(&say(laptop, "baton status", 0), &["Using dev@web3"]);
+    lab["web3"].output("systemctl stop ssh");
     assert_has(&say(laptop, "baton status", 1), &["Try it: ssh dev@web1", "Try it: ssh dev@web2"]);
 }

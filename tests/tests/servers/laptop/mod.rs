@@ -5,6 +5,7 @@ mod commands;
 mod cuts;
 mod readme;
 mod runtimes;
+mod team;
 
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::lab::{Lab, Server};

@@ -41,6 +41,8 @@ struct Group {
     hosts: Vec<String>,
     #[serde(deserialize_with = "names")]
     children: Vec<String>,
+    /// Variables of the group, which only `--export` leaves here.
+    vars: Map<String, Value>,
 }
 
 /// Reads names, which an inventory plugin may have marked as no templates.
@@ -86,7 +88,29 @@ impl Inventory {
     }
 
     fn host(&self, name: &str) -> Result<Host, Failed> {
-        Variables { host: name, values: self.meta.hostvars.get(name) }.to_host()
+        // As in Ansible, a deeper group wins over its parents, a later name over an earlier one, and the host over all.
+        let has_host = |group: &&String| {
+            *group == ALL || self.members(group).is_ok_and(|it| it.contains(name))
+        };
+        let mut groups = Vec::from_iter(
+            self.groups.iter().filter(|(group, it)| !it.vars.is_empty() && has_host(group)),
+        );
+        groups.sort_by_cached_key(|(group, _)| self.depth(group));
+        let layers = groups.into_iter().map(|(_, it)| &it.vars).chain(self.meta.hostvars.get(name));
+        Variables { host: name, values: Some(&layers.flat_map(Map::clone).collect()) }.to_host()
+    }
+
+    /// Returns the length of the longest way from `all` down to a group.
+    fn depth(&self, group: &str) -> usize {
+        let parents = |level: &BTreeSet<&str>| {
+            let above = self
+                .groups
+                .iter()
+                .filter(|(_, it)| it.children.iter().any(|it| level.contains(it.as_str())));
+            Some(BTreeSet::from_iter(above.map(|(name, _)| name.as_str())))
+                .filter(|it| !it.is_empty())
+        };
+        std::iter::successors(Some([group].into()), parents).take(self.groups.len()).count()
     }
 
     fn all(&self) -> BTreeSet<&str> {
@@ -165,6 +189,17 @@ impl Inventory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_variables_of_groups_in_an_export_reach_their_hosts() {
+        let listing = r#"{"_meta": {"hostvars": {"b": {"ansible_user": "own"}}}, "all": {"children": ["app", "z"], "vars": {"ansible_user": "any"}},
+            "z": {"hosts": ["c"]}, "app": {"hosts": ["a", "b"], "vars": {"ansible_user": "deploy"}}}"#;
+        let hosts = serde_json::from_str::<Inventory>(listing).unwrap().hosts(&[], &[]).unwrap();
+        assert_eq!(
+            Vec::from_iter(hosts.iter().map(|it| &it.login.destination)),
+            ["deploy@a", "own@b", "any@c"]
+        );
+    }
 
     /// Output of ansible-core 2.19 for the comment below.
     ///

@@ -47,7 +47,7 @@ impl Variables<'_> {
     pub fn to_host(&self) -> Result<Host, Failed> {
         let is_witness = self.text(&["baton_witness"])?.is_some_and(|text| is_true(&text));
         let role = if is_witness { MemberRole::Witness } else { MemberRole::Member };
-        Ok(Host { login: self.login()?, role, config: self.config()? })
+        Ok(Host { name: None, login: self.login()?, role, config: self.config()? })
     }
 
     /// Returns the login. Each variable has an older name, which Ansible prefers.

@@ -1,0 +1,32 @@
+//! Warning that a deployment would take a colleague's work out of service.
+
+use std::path::Path;
+
+use baton_api::view::{PastRollout, RolloutState, local_time};
+use baton_source::git;
+
+use crate::output::tell_line;
+
+/// Warns if the commit in service is not in the history of the checkout in `directory`. `past` are the group's rollouts, the latest first.
+pub fn warn(directory: &Path, past: &[PastRollout]) {
+    let mut done = past.iter().filter(|it| it.phase == Some(RolloutState::Done)).peekable();
+    let Some(commit) = done
+        .peek()
+        .and_then(|it| it.commit.as_ref())
+        .filter(|it| git::is_outside_history(directory, it))
+    else {
+        return;
+    };
+    // Restarts and new variables have come after the deployment.
+    let Some(live) = done.take_while(|it| it.commit.as_ref() == Some(commit)).last() else {
+        return;
+    };
+    let author =
+        live.author.as_ref().map(|it| format!(" by {}", it.escape_debug())).unwrap_or_default();
+    tell_line(&format!(
+        "warning: {} runs the commit {commit:.7}{author}, which {} has deployed on {}. This checkout lacks it, so its changes would be undone. To keep them: git pull",
+        live.group,
+        live.person.escape_debug(),
+        local_time(live.created_at)
+    ));
+}

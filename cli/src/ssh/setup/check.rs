@@ -1,0 +1,80 @@
+//! Checks of all servers before any of them is changed: their systems, and their names.
+
+use std::collections::BTreeMap;
+
+use baton_api::exit::Failed;
+use baton_protocol::id::NodeName;
+
+use super::Connected;
+use crate::package::System;
+use crate::ssh::{Input, Remote, run_here, without_user};
+
+/// Prints the name that a daemon takes by default.
+const HOST_NAME: &str = "cut -d . -f 1 /proc/sys/kernel/hostname";
+
+/// Gives the name in `$name` to a server that has none yet.
+const NAME: &str = r#"set -e
+file=/etc/baton/node.toml
+if [ -e /var/lib/baton/mesh ] || grep -qs '^name *=' "$file"; then exit; fi
+mkdir -p /etc/baton
+touch "$file"
+cp -p "$file" "$file.new"
+{ echo "name = \"$name\""; cat "$file"; } >"$file.new"
+mv "$file.new" "$file"
+echo written"#;
+
+impl Connected {
+    /// Refuses servers for which there is no package. Those that share a host name, with each other or with a member in `taken`, are to get
+    /// the names that the person has typed.
+    pub fn checked(mut self, taken: &[String]) -> Result<Self, Failed> {
+        let (mut failures, mut sharing) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut taken = taken.to_vec();
+        if !self.is_from_laptop {
+            taken.push(run_here(HOST_NAME, Input::Nothing)?.stdout.trim().to_lowercase());
+        }
+        for (host, remote) in &mut self.servers {
+            failures.extend(
+                System::of(remote)
+                    .and_then(|it| self.offer.choose(&remote.host, &it).map(drop))
+                    .err()
+                    .map(|it| it.message),
+            );
+            sharing
+                .entry(remote.run(HOST_NAME, Input::Nothing)?.stdout.trim().to_lowercase())
+                .or_default()
+                .push(host);
+        }
+        let (clashing, single): (Vec<_>, Vec<_>) =
+            sharing.into_iter().partition(|(name, all)| all.len() > 1 || taken.contains(name));
+        let mut given = Vec::from_iter(single.into_iter().map(|(name, _)| name));
+        for (shared, hosts) in clashing {
+            for host in hosts {
+                host.name =
+                    typed_name(&host.login.host).filter(|it| !given.contains(&it.to_string()));
+                match &host.name {
+                    Some(name) => given.push(name.to_string()),
+                    None => failures.push(format!("{}: another server has its host name, {shared}. Give it its own, there: hostnamectl set-hostname NAME", host.login.host)),
+                }
+            }
+        }
+        match failures.is_empty() {
+            true => Ok(self),
+            false => Err(Failed::refused(format!("{}\nNothing was changed", failures.join("\n")))),
+        }
+    }
+}
+
+/// Returns the name in a destination: its first label, or an IP address with dashes.
+fn typed_name(destination: &str) -> Option<NodeName> {
+    let host = without_user(destination).to_lowercase();
+    match host.parse::<std::net::IpAddr>() {
+        Ok(_) => format!("ip-{}", host.replace(['.', ':'], "-")).parse().ok(),
+        Err(_) => host.split('.').next()?.parse().ok(),
+    }
+}
+
+/// Writes the name of a server into its configuration. Returns whether it has taken that name.
+pub(super) fn give_name(server: &Remote, name: &NodeName) -> Result<bool, Failed> {
+    let ended = server.run(&format!("name={name}\n{NAME}"), Input::Nothing)?;
+    if ended.succeeded { Ok(!ended.stdout.is_empty()) } else { Err(ended.failure(&server.host)) }
+}

@@ -1,0 +1,185 @@
+//! Way past the login's shell: it interprets no word of a command, and nothing that its start files print gets into the output.
+
+use std::ffi::OsStr;
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::{self, Read as _, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
+use std::process::{Child, ExitStatus};
+
+use rustix::event::{PollFd, PollFlags, poll};
+
+use super::quoted;
+
+/// Bytes before a script's own output. A terminal passes them unchanged.
+const MARK: &[u8] = b"\x1ebaton\x1e";
+
+/// Command that prints [`MARK`].
+pub const SAY_MARK: &str = r"printf '\036baton\036'";
+
+/// Bytes before the mark that are kept, in case that no mark comes.
+const NOISE_BYTES_MAX: usize = 64 * 1024;
+
+/// Returns a script that marks where its own output and errors begin.
+pub fn marked(script: &str) -> String {
+    format!("{SAY_MARK}; {SAY_MARK} >&2\n{script}")
+}
+
+/// Returns the command line that lets `sh` run a script. It means the same to bash, dash, zsh, fish and tcsh, which differ in quotes.
+pub fn for_any_shell(script: &str) -> String {
+    format!(
+        r#"exec sh -c 'eval "$(printf %s "$1" | base64 -d)"' sh {}"#,
+        data_encoding::BASE64.encode(script.as_bytes())
+    )
+}
+
+/// Quotes a word for `sh`, also one that is not UTF-8.
+pub fn quoted_bytes(word: &OsStr) -> String {
+    let mut text = if word.is_empty() { quoted("") } else { String::new() };
+    for chunk in word.as_bytes().utf8_chunks() {
+        text += &quoted(chunk.valid());
+        chunk.invalid().iter().for_each(|byte| _ = write!(text, r#""$(printf '\{byte:o}')""#));
+    }
+    text
+}
+
+/// Returns what comes after the mark. Without one, the script has not begun, and all of it may say why.
+pub fn own(bytes: &[u8]) -> &[u8] {
+    after_mark(bytes).unwrap_or(bytes)
+}
+
+fn after_mark(bytes: &[u8]) -> Option<&[u8]> {
+    bytes.get(bytes.windows(MARK.len()).position(|it| it == MARK)? + MARK.len()..)
+}
+
+/// Stream of a script.
+struct Stream<'a> {
+    from: File,
+    to: &'a mut dyn Write,
+    /// Last bytes before the mark; `None` once that has come.
+    noise: Option<Vec<u8>>,
+}
+
+impl Stream<'_> {
+    /// Passes on what can be read now. Returns whether more may come.
+    fn step(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
+        let length = self.from.read(buffer)?;
+        let new = buffer.get(..length).unwrap_or_default();
+        match &mut self.noise {
+            None => self.to.write_all(new)?,
+            Some(noise) => {
+                noise.extend(new);
+                if let Some(own) = after_mark(noise) {
+                    self.to.write_all(own)?;
+                    self.noise = None;
+                } else {
+                    noise.drain(..noise.len().saturating_sub(NOISE_BYTES_MAX));
+                }
+            }
+        }
+        self.to.flush().map(|()| length > 0)
+    }
+}
+
+/// Passes on the output and the errors of a [`marked`] script as they come, and waits for its end. Blocks.
+///
+/// # Errors
+/// The output cannot be written, for another reason than that its reader has gone.
+pub fn pass_on(
+    mut running: Child,
+    output: &mut dyn Write,
+    errors: &mut dyn Write,
+) -> io::Result<ExitStatus> {
+    let pipes =
+        [running.stdout.take().map(OwnedFd::from), running.stderr.take().map(OwnedFd::from)];
+    let sinks: [&mut dyn Write; 2] = [output, &mut *errors];
+    let mut streams =
+        Vec::from_iter(pipes.into_iter().zip(sinks).filter_map(|(from, to)| {
+            Some(Stream { from: from?.into(), to, noise: Some(Vec::new()) })
+        }));
+    let (mut buffer, mut unmarked, mut failure) = (vec![0; 64 * 1024], Vec::new(), None);
+    while !streams.is_empty() {
+        let mut waits =
+            Vec::from_iter(streams.iter().map(|it| PollFd::new(&it.from, PollFlags::IN)));
+        rustix::io::retry_on_intr(|| poll(&mut waits, None))?;
+        let mut is_ready =
+            Vec::from_iter(waits.iter().map(|it| !it.revents().is_empty())).into_iter();
+        streams.retain_mut(|stream| {
+            let goes_on = is_ready.next() != Some(true)
+                || stream.step(&mut buffer).unwrap_or_else(|error| {
+                    failure = Some(error)
+                        .filter(|it| it.kind() != io::ErrorKind::BrokenPipe)
+                        .or(failure.take());
+                    false
+                });
+            unmarked.extend(stream.noise.take_if(|_| !goes_on).unwrap_or_default());
+            goes_on
+        });
+    }
+    drop(streams);
+    let _ = errors.write_all(&unmarked);
+    let status = running.wait()?;
+    failure.map_or(Ok(status), Err)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Seek as _;
+    use std::process::{Command, Stdio};
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Runs a script as sshd would with this login shell, after a start file that prints to both streams.
+    fn through(shell: &str, script: &str, input: &[u8]) -> (Option<i32>, Vec<u8>, Vec<u8>) {
+        let (home, mut file) = (tempfile::tempdir().unwrap(), tempfile::tempfile().unwrap());
+        file.write_all(input).and_then(|()| file.rewind()).unwrap();
+        let noise = "sh -c 'printf hello; echo world >&2'";
+        let line = format!(
+            "{noise}; {}",
+            for_any_shell(&format!("exec env sh -c {}", quoted(&marked(script))))
+        );
+        let mut login = Command::new(shell);
+        login
+            .args(["-c", &line])
+            .env("HOME", home.path())
+            .stdin(file)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let running =
+            login.spawn().unwrap_or_else(|error| panic!("{shell}: {error}. ./check installs it"));
+        let (mut output, mut errors) = (Vec::new(), Vec::new());
+        (pass_on(running, &mut output, &mut errors).unwrap().code(), output, errors)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+        #[test]
+        fn any_words_and_any_input_arrive_through_any_login_shell(
+            words in vec(prop_oneof![vec(1..=255_u8, 0..12), "[\\\\'\"$!`*~ \n{}()a-]{0,12}".prop_map(String::into_bytes)], 1..6),
+            input in vec(any::<u8>(), 0..300),
+        ) {
+            let quoted = String::from_iter(words.iter().map(|it| format!(" {}", quoted_bytes(OsStr::from_bytes(it)))));
+            let (script, input) = (format!(r"cat; printf '%s\0'{quoted} >&2; exit 7"), [&input, MARK].concat());
+            let ended = Vec::from_iter(words.iter().flat_map(|it| it.iter().copied().chain([0])));
+            for shell in ["bash", "dash", "zsh", "fish", "tcsh"] {
+                prop_assert_eq!(through(shell, &script, &input), (Some(7), input.clone(), ended.clone()), "{}", shell);
+            }
+        }
+    }
+
+    #[test]
+    fn a_login_that_runs_nothing_says_why_among_the_errors() {
+        let running = Command::new("sh")
+            .args(["-c", "echo not available"])
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let (mut output, mut errors) = (Vec::new(), Vec::new());
+        pass_on(running, &mut output, &mut errors).unwrap();
+        assert_eq!((&output[..], &errors[..]), (&b""[..], &b"not available\n"[..]));
+    }
+}
