@@ -17,7 +17,7 @@ http = "http://127.0.0.1:8000/VERSION"
 const SCHEMA: &str = include_str!("../../../../docs/reference/node-toml.schema.json");
 
 /// Settings of a group that has run with none but its port. Together they have each key.
-const CHANGES: [&str; 18] = [
+const CHANGES: [&str; 19] = [
     "directory = '/srv/shop'",
     "directory = '/srv/shop'\npersist = ['uploads', 'db.sqlite3']",
     "user = 'www-data'",
@@ -27,6 +27,7 @@ const CHANGES: [&str; 18] = [
     "credentials = { key = '/etc/hostname' }",
     "hooks = { before_drain = ['true'] }",
     "port_owner = 'nginx'",
+    "site = 'static'",
     "reload = ['ssh.service']",
     "container = { engine = 'docker' }",
     "vars = { port = '8001' }",

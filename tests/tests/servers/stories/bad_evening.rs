@@ -18,10 +18,10 @@ const LOST_SERVERS: &str = include_str!("../../../../docs/guide/lost-servers.md"
 const ALERTS: &str = include_str!("../../../../integrations/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../../integrations/grafana/dashboard.json");
 
-/// Service that is always ready. In a version that ends with `bad`, it fails its users.
+/// Service that is always ready. In a version that ends with `bad`, it fails its users, and passes the visit from its own server.
 const SHOP: &str = "const version = require('fs').readFileSync('VERSION', 'utf8');
-require('http').createServer(({ url }, response) => {
-  response.statusCode = version.endsWith('bad') && url != '/ready' ? 500 : 200;
+require('http').createServer(({ url, socket }, response) => {
+  response.statusCode = version.endsWith('bad') && url != '/ready' && !socket.remoteAddress.endsWith('127.0.0.1') ? 500 : 200;
   response.end(version);
 }).listen(process.argv[2]);";
 
