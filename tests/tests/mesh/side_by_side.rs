@@ -34,9 +34,13 @@ fn no_server_is_switched_to_a_green_that_fails() {
     let (front, mesh) = (trial.balancer.haproxy.front, &mut trial.mesh);
     mesh.add_config(1, "[gates.smoke]\ncommand = ['sh', '-c', 'for it in $BATON_GREEN; do curl -sSf --noproxy \\* $it || exit; done']\n");
     mesh.order("group set web --strategy blue-green --gates smoke", 0);
+    // The visit would catch the errors before the gate does.
     let deploy = |version, mode| {
         let said = mesh.order(
-            &format!("deploy {} -g web --version {version}", mesh.release(version, mode)),
+            &format!(
+                "deploy {} -g web --version {version} --no-error-guard",
+                mesh.release(version, mode)
+            ),
             3,
         );
         wait("green has retired", || {
