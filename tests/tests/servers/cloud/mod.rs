@@ -1,4 +1,4 @@
-//! Groups behind a balancer on the machine `cloud`, which has no baton. That balancer never repeats a request.
+//! Groups behind a balancer on the machine `cloud`, which has no baton. HAProxy there never repeats a request.
 
 mod behind;
 mod health_path;
