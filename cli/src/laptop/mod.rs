@@ -54,6 +54,11 @@ impl Laptop {
         }
         let found = projects::find(shared.mesh.as_ref())?
             .filter(|(_, project)| named.iter().all(|it| project.known_login(it).is_some()));
+        if let Some(name) = shared.mesh.as_ref().filter(|_| found.is_none()) {
+            return Err(Failed::refused(format!(
+                "--ssh names a server that is not known to be in the mesh {name}. Leave out either --ssh or --mesh"
+            )));
+        }
         let (directory, mut project) =
             found.map_or_else(Default::default, |(directory, project)| (Some(directory), project));
         project.entries = named

@@ -27,6 +27,9 @@ fn a_project_follows_two_meshes_of_servers_with_one_host_name_and_noisy_logins()
     typed(&lab, "baton --mesh staging init staging --with dev@stage", 0);
     assert!(typed(&lab, "baton --mesh staging server list", 0).starts_with("in the mesh staging:"));
     assert!(typed(&lab, "baton --mesh testing status", 2).contains("baton --mesh testing connect"));
+    assert!(
+        typed(&lab, "baton --mesh staging --ssh dev@web1 status", 2).contains("not known to be in")
+    );
 
     typed(&lab, "baton server add dev@web3 -g web && baton --mesh acme server remove web2", 0);
     let known = typed(&lab, "baton connect", 0);
