@@ -25,7 +25,14 @@ download() {
 
 # All is in a function, so that a script that has arrived only in part does nothing.
 main() {
-  [ "$(uname -s)" = Linux ] || fail "baton runs only on Linux"
+  case $(uname -s) in
+    Linux) system=linux-$(uname -m) ;;
+    Darwin)
+      system=macos-$(uname -m | sed s/arm64/aarch64/)
+      sha256sum() { shasum -a 256; }
+      ;;
+    *) fail "baton runs only on Linux and macOS. On Windows, use WSL" ;;
+  esac
   case ${1:-latest} in
     latest) address=${BATON_RELEASES%/}/latest/download ;;
     [0-9]* | v[0-9]*) address=${BATON_RELEASES%/}/download/v${1#v} ;;
@@ -39,7 +46,7 @@ main() {
   trap 'exit 130' HUP INT TERM
 
   download SHA256SUMS
-  line=$(grep -m 1 " baton-[^ /]*-linux-$(uname -m)\.tar\.gz\$" "$work/SHA256SUMS") || fail "this release has no program for $(uname -m)"
+  line=$(grep -m 1 " baton-[^ /]*-$system\.tar\.gz\$" "$work/SHA256SUMS") || fail "this release has no program for $system"
   archive=${line##* }
   download "$archive"
   [ "$(sha256sum <"$work/$archive")" = "${line%% *}  -" ] || fail "$archive does not have the checksum of its release. Nothing was installed"

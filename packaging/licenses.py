@@ -5,7 +5,7 @@ import json
 import subprocess
 from pathlib import Path
 
-TARGETS = ("x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu")
+TARGETS = ("x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu", "aarch64-apple-darwin")
 FILE_NAMES = ("license", "licence", "copying", "copyright", "notice")
 
 

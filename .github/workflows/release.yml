@@ -9,6 +9,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # From here, the published programs download baton for servers with another system or processor.
+  RELEASES: ${{ github.server_url }}/${{ github.repository }}/releases
+
 jobs:
   test:
     name: Test
@@ -26,10 +30,22 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: .ci/run
 
+  test-macos:
+    name: Test on macOS
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+      - run: cargo build --locked --profile fast --package baton
+      - run: "cargo test --locked --profile fast --package baton-source --lib -- macos:: working_copy::"
+      - run: tests/without-servers target/fast/baton
+
   release:
     name: Release
     if: github.ref_type == 'tag'
-    needs: test
+    needs: [test, test-macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     permissions:
@@ -39,8 +55,8 @@ jobs:
         with:
           persist-credentials: false
       - name: Check the tag and the address, and write the notes
-        run: packaging/release-notes "$GITHUB_REF_NAME" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases" >"$RUNNER_TEMP/notes.md"
-      - run: ./package
+        run: packaging/release-notes "$GITHUB_REF_NAME" "$RELEASES" >"$RUNNER_TEMP/notes.md"
+      - run: BATON_RELEASES=$RELEASES ./package
       - name: Build the manual
         run: |
           cargo install --locked mdbook@0.5.2 lychee@0.23.0
@@ -52,3 +68,28 @@ jobs:
         run: >-
           gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file "$RUNNER_TEMP/notes.md"
           target/release-files/* "$RUNNER_TEMP/manual.tar.gz"
+
+  release-macos:
+    name: Release for macOS
+    needs: release
+    runs-on: macos-15
+    timeout-minutes: 120
+    permissions:
+      contents: write # to add to the release
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+      - run: BATON_RELEASES=$RELEASES cargo build --locked --release --package baton
+      - name: Publish
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          name=baton-${GITHUB_REF_NAME#v}-macos-aarch64
+          gh release download "$GITHUB_REF_NAME" --pattern SHA256SUMS --pattern DEPENDENCIES.txt
+          mkdir "$name"
+          cp target/release/baton LICENSE README.md CHANGELOG.md DEPENDENCIES.txt "$name"
+          tar -czf "$name.tar.gz" "$name"
+          sed -i '' /-macos-/d SHA256SUMS
+          shasum -a 256 "$name.tar.gz" >>SHA256SUMS
+          gh release upload "$GITHUB_REF_NAME" --clobber "$name.tar.gz" SHA256SUMS

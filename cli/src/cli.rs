@@ -197,6 +197,9 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
     if !matches!(place, Place::Local(_)) {
         shared.laptop = Laptop::find(&shared)?;
     }
+    if !baton_host::kernel::CAN_SERVE {
+        command.check_without_daemon(&shared)?;
+    }
     let entered = match (&shared.laptop, place) {
         (Some(laptop), Place::AnyServer(feed)) => {
             Some((Relay::typed()?.with_input(feed), laptop.enter()?))
@@ -212,16 +215,18 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
     };
     if let Some((relay, server)) = entered {
         let status = relay.status(&server).await?;
-        let gone = match &command {
-            Command::Leave(_) => Some(server.host.as_str()),
-            Command::Server(server::Arguments {
-                command: Some(server::Command::Remove { node, .. }),
-            }) => Some(node.as_str()),
-            _ => None,
-        };
-        if let Some((laptop, gone)) = shared.laptop.as_ref().zip(gone).filter(|_| status.success())
-        {
-            laptop.note(|project| project.forget(gone))?;
+        if let Some(laptop) = shared.laptop.as_ref().filter(|_| status.success()) {
+            match &command {
+                Command::Leave(_) => laptop.note(|project| project.forget(&server.host))?,
+                Command::Server(server::Arguments {
+                    command: Some(server::Command::Remove { node, .. }),
+                }) => laptop.note(|project| project.forget(node.as_str()))?,
+                // Only this server can let new ones in now.
+                Command::Recover(_) => {
+                    laptop.note(|project| project.put_at(0, server.login.clone()))?
+                }
+                _ => {}
+            }
         }
         return Ok(code_of(status));
     }

@@ -7,6 +7,7 @@ mod cli;
 mod commands;
 mod context;
 mod demo;
+mod deployers;
 mod domain_options;
 mod founding;
 mod group_option;
@@ -36,7 +37,7 @@ use std::process::ExitCode;
 pub fn main() -> ExitCode {
     // The shim is this program, too. It must stay small, so it runs before anything else is set up.
     let mut arguments = std::env::args_os().skip(1);
-    if arguments.next().is_some_and(|first| first == "shim") {
+    if baton_host::kernel::CAN_SERVE && arguments.next().is_some_and(|first| first == "shim") {
         return baton_service::shim::main(arguments);
     }
     cli::run()

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use baton_host::kernel::awaits_input;
 
 use clap::ValueEnum;
 use serde::Serialize;
@@ -59,50 +59,54 @@ pub fn tell_line(line: &str) {
 
 /// Asks a person at a terminal whether to go on. Scripts always do.
 pub fn is_confirmed(question: &str) -> bool {
-    ask(std::io::stdout(), &format!("{question} [Y/n] "), true, None)
+    ask(std::io::stdout(), &format!("{question} [Y/n] "), true, None).unwrap_or(true)
 }
 
 /// Like [`is_confirmed`], for a step that does harm: only "yes" goes on. The question stands beside the warning, on standard error.
 /// Ansible and `ssh -t` give a script a terminal at which nobody answers, so silence goes on, too.
 pub fn is_insisted_on(question: &str) -> bool {
     let question = format!("{question} Without an answer in {ANSWER_WITHIN:?}, it goes on. [y/N] ");
-    ask(std::io::stderr(), &question, false, Some(ANSWER_WITHIN))
+    ask(std::io::stderr(), &question, false, Some(ANSWER_WITHIN)).unwrap_or(true)
 }
 
 /// Asks a person at a terminal for a "yes" that nothing else can stand in for.
 pub fn is_affirmed(question: &str) -> bool {
-    let is_asked = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-    is_asked && ask(std::io::stderr(), &format!("{question} [y/N] "), false, None)
+    ask(std::io::stderr(), &format!("{question} [y/N] "), false, None) == Some(true)
 }
 
-/// Time after which a question about a harmful step counts as one that nobody reads.
+/// Like [`is_affirmed`], for an offer without which the command goes on. Silence declines it.
+pub fn is_accepted(offer: &str) -> bool {
+    ask(std::io::stderr(), &format!("{offer} [y/N] "), false, Some(ANSWER_WITHIN)) == Some(true)
+}
+
+/// Time after which a question counts as one that nobody reads.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 fn is_silent_for(time: Duration) -> bool {
-    let (input, time) = (std::io::stdin(), Timespec::try_from(time).ok());
-    poll(&mut [PollFd::new(&input, PollFlags::IN)], time.as_ref()) == Ok(0)
+    awaits_input(std::io::stdin(), Some(time)).is_ok_and(|has_input| !has_input)
 }
 
+/// Returns the answer of a person; `None` if there is nobody.
 fn ask(
     mut terminal: impl std::io::Write + IsTerminal,
     question: &str,
     by_default: bool,
     within: Option<Duration>,
-) -> bool {
+) -> Option<bool> {
     if !std::io::stdin().is_terminal() || !terminal.is_terminal() {
-        return true;
+        return None;
     }
     let _ = write!(terminal, "{question}");
     let _ = terminal.flush();
     if within.is_some_and(is_silent_for) {
         let _ = writeln!(terminal);
-        return true;
+        return None;
     }
     let mut answer = String::new();
     let is_read = std::io::stdin().read_line(&mut answer).is_ok_and(|bytes| bytes > 0);
     match answer.trim().to_lowercase().as_str() {
-        "" => is_read && by_default,
-        answer => matches!(answer, "y" | "yes"),
+        "" => Some(is_read && by_default),
+        answer => Some(matches!(answer, "y" | "yes")),
     }
 }
 

@@ -8,8 +8,8 @@ use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use baton_api::exit::Failed;
+use baton_host::kernel::awaits_input;
 use baton_protocol::limits::VARIABLE_BYTES_MAX;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::{
     InputModes, LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };
@@ -149,12 +149,9 @@ impl Hidden {
     fn read(&mut self) -> io::Result<Answer> {
         let (mut answer, mut keys) = (Answer::default(), [0; 4096]);
         while !matches!(answer.state, State::Ended | State::Canceled) {
-            let silence =
-                Timespec::try_from(ENDS_AFTER).ok().filter(|_| answer.state == State::LineEnded);
-            match poll(&mut [PollFd::new(&self.input, PollFlags::IN)], silence.as_ref()) {
-                Ok(0) => break,
-                Err(rustix::io::Errno::INTR) => continue,
-                ready => _ = ready?,
+            if !awaits_input(&self.input, (answer.state == State::LineEnded).then_some(ENDS_AFTER))?
+            {
+                break;
             }
             match self.input.read(&mut keys)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),

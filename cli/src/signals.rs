@@ -4,6 +4,7 @@ use std::future::{pending, ready};
 use std::time::Duration;
 
 use baton_api::exit::Failed;
+use baton_host::kernel::ignores_hangup;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
@@ -72,14 +73,6 @@ pub async fn unheard() {
             return;
         }
     }
-}
-
-/// Returns whether this process was started with SIGHUP ignored, as by `nohup`.
-fn ignores_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & 1 != 0) // SIGHUP is signal 1
 }
 
 #[cfg(test)]

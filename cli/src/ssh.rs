@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 
 use baton_api::exit::{Exit, Failed};
+use baton_host::kernel::CAN_SERVE;
 use connection::Connection;
 use login::Login;
 use serde::de::DeserializeOwned;
@@ -309,7 +310,7 @@ pub fn caller() -> Option<String> {
 fn ssh() -> Command {
     match caller() {
         Some(caller) => {
-            let mut command = Command::new("runuser");
+            let mut command = Command::new(if CAN_SERVE { "runuser" } else { "sudo" });
             command.args(["-u", &caller, "--", "ssh"]);
             command
         }

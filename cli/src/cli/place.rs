@@ -1,7 +1,10 @@
 //! Place at which each command runs.
 
+use baton_api::exit::Failed;
+
 use super::Command;
 use crate::commands::{config, env, group, key, level, release, server};
+use crate::context::Shared;
 use crate::laptop::relay::Feed;
 
 /// Place of a command that is typed on a laptop. On a server, all commands run there.
@@ -32,6 +35,25 @@ impl Place {
 }
 
 impl Command {
+    /// Refuses a command that would work on this machine as on a server. For a program that has no daemon.
+    pub(super) fn check_without_daemon(&self, shared: &Shared) -> Result<(), Failed> {
+        const HERE: &str = "this command needs a Linux server, and this baton is only for laptops";
+        let lacks_server = shared.laptop.is_none() && shared.remote.is_empty();
+        let advice = match (self, self.place()) {
+            (Self::Init(_), _) => return Ok(()),
+            (Self::Install(_) | Self::Demo(_) | Self::DemoService(_) | Self::DemoReaper(_), _)
+            | (_, Place::Local(Needs::Node)) => "Run it there",
+            (_, place)
+                if lacks_server
+                    && (place.needs_node() || matches!(self, Self::Deploy(_) | Self::Plan(_))) =>
+            {
+                "To name the servers for this directory: baton connect USER@SERVER. To set up new ones: baton init NAME --with USER@SERVER,…"
+            }
+            _ => return Ok(()),
+        };
+        Err(Failed::refused(format!("{HERE}. {advice}")))
+    }
+
     /// Returns the place. A command gets the laptop's standard input only if it reads a secret or runs a person's command: a script may
     /// read its own lines from there.
     #[deny(clippy::wildcard_enum_match_arm)] // a new command must not run as root on some server by default

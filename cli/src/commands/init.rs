@@ -2,6 +2,7 @@
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_host::daemon;
+use baton_host::kernel::CAN_SERVE;
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_node::admission::token;
 use baton_node::disk::STATE_FILE;
@@ -51,6 +52,11 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         return servers.set_up(shared, &mesh).await;
     }
     if servers.is_empty() {
+        if !CAN_SERVE {
+            return Err(Failed::refused(format!(
+                "a mesh needs Linux servers. Name them: baton init {name} --with USER@SERVER,…"
+            )));
+        }
         if !may_found_here(shared) {
             return Err(Failed::refused(format!(
                 "only root can found a mesh on this machine: sudo baton init {name}. From a laptop, name the servers: baton init {name} --with USER@SERVER,…"
@@ -89,6 +95,9 @@ fn may_found_here(shared: &Shared) -> bool {
 
 /// Returns whether this machine is a laptop. A person who has logged in over ssh may be on a server, and have forgotten `sudo`.
 fn stays_outside(shared: &Shared) -> Result<bool, Failed> {
+    if !CAN_SERVE {
+        return Ok(true);
+    }
     let question = "You are not root, so this machine stays outside the mesh. Go on?";
     // Root on a laptop, as in the container of a CI job, must not found a second mesh on that machine.
     if !shared.names_node()

@@ -68,7 +68,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let role = if arguments.witness { MemberRole::Witness } else { granted };
     crate::package::install_if_missing(shared)?;
     let is_out = arguments.instead_of == Some(token.mesh)
-        && shared.client().status().await.is_ok_and(|it| it.node.is_none());
+        && shared.client().status().await.is_ok_and(|it| it.node.is_none() || it.has_left);
     if let Some(old) = arguments.instead_of.filter(|old| *old != token.mesh || is_out) {
         leave(shared, old)?;
     }

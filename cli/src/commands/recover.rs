@@ -87,6 +87,12 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
                 mesh.name, arguments.lost[0]
             )));
         }
+        let silent = shared.client().status().await?.silent.unwrap_or_default();
+        let lost = match silent.as_slice() {
+            [only] => only,
+            _ => "LOST_SERVER",
+        };
+        facts.push(format!("next: baton server replace {lost} USER@NEW_HOST"));
     } else {
         let until = Instant::now() + CAUGHT_UP_WITHIN;
         // The server may first have to fetch the last changes from another one.

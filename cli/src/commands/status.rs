@@ -27,8 +27,11 @@ pub async fn run(shared: &Shared) -> Outcome {
         }
         Format::Text => {
             let mut overview = shared.client().overview().await.map_err(explain)?;
-            let unshared = unshared(shared, &overview.status.groups).await;
-            overview.status.notices.extend(unshared);
+            let (unshared, deployers) = tokio::join!(
+                unshared(shared, &overview.status.groups),
+                crate::deployers::notice(shared)
+            );
+            overview.status.notices.extend(unshared.into_iter().chain(deployers));
             print_line(&in_words(&overview));
         }
     }

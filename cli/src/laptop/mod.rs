@@ -82,12 +82,26 @@ impl Laptop {
                     failures.iter().for_each(|it| {
                         tell_line(&format!("warning: {}. Using {}", it.message, server.host))
                     });
+                    if let Some(first) = self
+                        .project
+                        .entries
+                        .first()
+                        .filter(|_| !failures.is_empty() && stopped.is_none())
+                    {
+                        tell_line(&format!(
+                            "If {0} is lost for good: baton --ssh {1} recover (if {0} has founded the mesh), and then: baton server replace {0} USER@NEW_HOST",
+                            self.project.name_of(first),
+                            server.host
+                        ));
+                    }
                     return Ok(server);
                 }
                 Err(failed) => failures.push(failed),
             }
         }
-        let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()));
+        let other = (!self.is_named)
+            .then_some("To work through another server of the mesh: baton connect USER@SERVER");
+        let lines = Vec::from_iter(failures.iter().map(|it| it.message.as_str()).chain(other));
         let exit = failures.first().map_or(baton_api::exit::Exit::Error, |it| it.exit);
         stopped.ok_or_else(|| Failed { message: lines.join("\n"), exit })
     }
@@ -97,8 +111,9 @@ impl Laptop {
         match self.project.entries.as_slice() {
             [only] if self.is_named => Remote::open(only.clone()),
             all => Err(Failed::refused(format!(
-                "this command is about one server. Name it, such as: baton --ssh {} …",
-                all.first().map_or("SERVER", |it| &it.host)
+                "this command is about one server. Name it, such as: {}",
+                Vec::from_iter(all.iter().map(|it| format!("baton --ssh {} …", it.host)))
+                    .join(" or ")
             ))),
         }
     }

@@ -62,6 +62,19 @@ impl Project {
         }
     }
 
+    /// Gives a server this place in the order in which commands try them.
+    pub fn put_at(&mut self, place: usize, login: Login) {
+        self.entries.retain(|it| it.destination != login.destination);
+        self.entries.insert(place.min(self.entries.len()), login);
+        self.entries.truncate(LISTED_MAX);
+    }
+
+    /// Returns the name that a server has in the mesh, or else its host.
+    pub fn name_of<'a>(&'a self, login: &'a Login) -> &'a str {
+        let known = self.logins.iter().find(|(_, it)| it.destination == login.destination);
+        known.map_or(without_user(&login.host), |(name, _)| name)
+    }
+
     /// Forgets a server that is out of the mesh, by its name there or as it was typed. If it was the last of the list, the other known ones follow.
     pub fn forget(&mut self, server: &str) {
         let gone = self.known_login(server).map(|it| it.destination);

@@ -10,17 +10,24 @@ use flate2::read::GzDecoder;
 
 use super::contents::{Contents, DOCUMENTS};
 use super::given::BYTES_MAX;
+use super::program::Processor;
 use super::{INSTALLED, NAME};
 
+/// Returns the name of the file.
+pub fn name(version: &str, processor: Processor) -> String {
+    format!("{NAME}-{version}-linux-{processor}.tar.gz")
+}
+
 pub fn make(contents: &Contents, compression: Compression) -> io::Result<(String, Vec<u8>)> {
-    let directory = format!("{NAME}-{VERSION}-linux-{}", contents.program.needs.processor);
+    let name = name(VERSION, contents.program.needs.processor);
+    let directory = name.trim_end_matches(".tar.gz");
     let mut files = contents.files();
     files.retain(|it| it.path == INSTALLED || it.path.starts_with(DOCUMENTS));
     for file in &mut files {
         file.path =
             format!("{directory}/{}", file.path.rsplit('/').next().unwrap_or_default()).into();
     }
-    Ok((format!("{directory}.tar.gz"), contents.tar(&files, compression)?))
+    Ok((name, contents.tar(&files, compression)?))
 }
 
 /// Writes the program of an archive to a file, and returns its version.

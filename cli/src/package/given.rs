@@ -7,12 +7,14 @@ use std::process::Command;
 
 use baton_api::exit::Failed;
 use baton_files::access::{self, Access};
+use baton_host::kernel::CAN_SERVE;
 use baton_node::VERSION;
 use flate2::Compression;
 use tempfile::NamedTempFile;
 
 use super::contents::gzip;
 use super::program::{Needs, Processor, Program};
+use super::published::{self, Published};
 use super::system::{Manager, System};
 use super::tools::text_of;
 use super::{NAME, archive, rpm};
@@ -58,6 +60,7 @@ impl Package {
         if path.metadata()?.len() > BYTES_MAX {
             return Err(io::Error::other("this file is too large for a package of baton"));
         }
+        published::check_if_listed(path)?;
         match start.as_slice() {
             b"!<arch>\n" => Self::managed(Kind::Deb, path, describe_deb(path)?),
             [0xed, 0xab, 0xee, 0xdb, ..] => {
@@ -170,10 +173,14 @@ fn version_of(program: &Path) -> io::Result<String> {
 }
 
 /// Packages of one version, for different systems and processors.
-pub struct Offer(Vec<Package>);
+pub struct Offer {
+    packages: Vec<Package>,
+    /// Source for the servers that none of those fits, unless a person has named the files.
+    published: Option<Published>,
+}
 
 impl Offer {
-    /// Reads these files, and the packages in these directories. Without any, offers the running program.
+    /// Reads these files, and the packages in these directories. Without any, offers this version of baton.
     pub fn of(paths: &[PathBuf]) -> Result<Self, Failed> {
         let mut packages = Vec::new();
         for path in paths {
@@ -182,7 +189,7 @@ impl Offer {
                 false => packages.push(Package::read(path)?),
             }
         }
-        if paths.is_empty() {
+        if paths.is_empty() && CAN_SERVE {
             packages.push(Package::running()?);
         }
         let mut versions = Vec::from_iter(packages.iter().map(|it| without_revision(&it.version)));
@@ -197,20 +204,29 @@ impl Offer {
         // A system's own format comes first, and its last revision.
         packages
             .sort_by_key(|it| (it.kind == Kind::Program, std::cmp::Reverse(numbers(&it.version))));
-        Ok(Self(packages))
+        Ok(Self { packages, published: paths.is_empty().then(Published::default) })
     }
 
     /// Returns the package for a server.
     pub fn choose(&self, host: &str, system: &System) -> Result<&Package, Failed> {
-        self.0.iter().find(|it| it.misfit(system).is_none()).ok_or_else(|| {
-            let Some(last) = self.0.last() else { return Failed::refused("no package is named") };
-            Failed::refused(format!(
-                "{host}: {}. Download {NAME}-{}-linux-{}.tar.gz, and name it together with the files for the other servers",
-                last.misfit(system).unwrap_or_default(),
-                without_revision(&last.version),
-                system.processor
-            ))
-        })
+        if let Some(package) = self.packages.iter().find(|it| it.misfit(system).is_none()) {
+            return Ok(package);
+        }
+        let last = self.packages.last();
+        let mut reasons = Vec::from_iter(last.and_then(|it| it.misfit(system)));
+        match self.published.as_ref().map(|it| it.package(system.processor)) {
+            Some(Ok(package)) if package.misfit(system).is_none() => return Ok(package),
+            Some(Ok(package)) => reasons = Vec::from_iter(package.misfit(system)),
+            Some(Err(why)) => reasons.push(why.clone()),
+            None => {}
+        }
+        let processor = system.processor;
+        Err(Failed::refused(format!(
+            "{host}: {}. Get {}, or make it in baton's source with ./package {processor}. Then name it{} together with the files for the other servers",
+            reasons.join("; "),
+            archive::name(last.map_or(VERSION, |it| without_revision(&it.version)), processor),
+            if self.published.is_some() { " with --package," } else { "" }
+        )))
     }
 }
 

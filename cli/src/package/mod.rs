@@ -8,6 +8,7 @@ mod deb;
 mod given;
 mod installation;
 mod program;
+mod published;
 mod repack;
 mod rpm;
 mod scripts;

@@ -84,6 +84,8 @@ pub enum Step {
     Key(KeyName, Rights),
     /// Gives the id and the rights of this server's signing key, if it has one.
     OwnKey,
+    /// Gives the servers that can deploy.
+    Deployers,
     /// Lets a key deploy to a group. Says whether that is new.
     LetDeploy(KeyId, GroupName),
     /// Waits until all servers reach each other, and until enough of them vote. Gives the status.
@@ -125,6 +127,7 @@ impl Step {
                 credential::signer_here(&caller)?
                     .map(|it| (it.credential().key, it.credential().rights.clone()))
             ),
+            Self::Deployers => json!(shared.client().deployers().await?),
             Self::LetDeploy(key, group) => {
                 json!(credential::let_deploy(&caller, key, &group).await?)
             }

@@ -17,6 +17,10 @@ const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Time limit for a connection, with its handshake.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(10);
 
+/// Time limits for a whole download, and for a pause in it.
+const DOWNLOADED_WITHIN: Duration = Duration::from_secs(900);
+const SILENT_AT_MOST: Duration = Duration::from_secs(60);
+
 /// Directory of the system's certificates. A file that a variable names adds to them.
 const CERTIFICATES: &str = "/etc/ssl/certs";
 
@@ -94,6 +98,27 @@ pub async fn text(mut answer: Response) -> Result<String, String> {
         }
     }
     Ok(String::from_utf8_lossy(&body).into_owned())
+}
+
+/// Writes a public file to `to`. Follows redirects, but none from HTTPS to HTTP.
+pub async fn download(
+    url: &str,
+    mut to: impl std::io::Write,
+    bytes_max: u64,
+) -> Result<(), String> {
+    let client = builder()?.redirect(Policy::default()).https_only(url.starts_with("https:"));
+    let client =
+        client.timeout(DOWNLOADED_WITHIN).read_timeout(SILENT_AT_MOST).build().map_err(reason)?;
+    let mut answer =
+        client.get(url).send().await.and_then(Response::error_for_status).map_err(reason)?;
+    let mut room = bytes_max;
+    while let Some(piece) = answer.chunk().await.map_err(reason)? {
+        room = room
+            .checked_sub(piece.len() as u64)
+            .ok_or_else(|| format!("it has more than {bytes_max} bytes"))?;
+        to.write_all(&piece).map_err(|error| error.to_string())?;
+    }
+    Ok(())
 }
 
 /// Returns the pause that an answer asks for, in seconds or by a date.

@@ -29,9 +29,9 @@ use super::settings::{
     VariableView,
 };
 use super::view::{
-    AuditView, BalancerView, CredentialView, Fetch, GateView, GroupView, JobView, MaintenanceView,
-    NodeView, Overview, PastRollout, PermitView, Plan, ReleaseView, Roles, RolloutView, SeedView,
-    SeededView, ServerData, SiteView, Status, TokenView, Transfer,
+    AuditView, BalancerView, CredentialView, Deployers, Fetch, GateView, GroupView, JobView,
+    MaintenanceView, NodeView, Overview, PastRollout, PermitView, Plan, ReleaseView, Roles,
+    RolloutView, SeedView, SeededView, ServerData, SiteView, Status, TokenView, Transfer,
 };
 use crate::exit::Failed;
 
@@ -107,6 +107,8 @@ routes! {
     GET "/v1/export" export() -> Export;
     "Ask all servers for a self-check"
     GET "/v1/health" health() -> MeshHealth;
+    "Ask the servers which of them can deploy"
+    GET "/v1/deployers" deployers() -> Deployers;
     "Show a group as its balancer needs it"
     GET "/v1/balancers/{group}" balancer(group) -> BalancerView;
     "Show a rollout"

@@ -43,6 +43,9 @@ pub struct Found {
 /// Name of git's data in a repository, also in a clone or submodule further down. Nobody wants it on the servers.
 pub const HISTORY: &str = ".git";
 
+/// File that the Finder of macOS leaves in each directory. It lists the other files there, which a site would tell its visitors.
+pub const FINDER_FILE: &str = ".DS_Store";
+
 /// Lists `source` without the paths in `except`, and those that its `baton.toml` excludes. If its content cannot be a release, it is refused at once, before anything is copied.
 pub fn walk(source: &Path, except: &[PathBuf]) -> Result<Found, StoreError> {
     if !fs::metadata(source).at("look at", source)?.is_dir() {
@@ -75,6 +78,7 @@ fn list_at_most(
     let is_left_out = |entry: &DirEntry| {
         entry.path().strip_prefix(source).is_ok_and(|inside| {
             inside.ends_with(HISTORY)
+                || inside.ends_with(FINDER_FILE)
                 || except.iter().any(|it| it == inside)
                 || exclusions.covers(inside, entry.file_type().is_ok_and(|it| it.is_dir()))
         })

@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
-use crate::mounts;
+use crate::{kernel, mounts};
 
 /// Directory that stays the same one, whatever happens to its name.
 pub struct Anchor(File);
@@ -150,7 +150,7 @@ impl Anchor {
 
     /// Returns whether a rename can lead from one directory to the other. A bind mount has the device of its source, so that does not tell.
     pub fn is_on_mount_of(&self, other: &Self) -> io::Result<bool> {
-        Ok(mounts::id_of(&self.0)? == mounts::id_of(&other.0)?)
+        Ok(kernel::mount_id(&self.0)? == kernel::mount_id(&other.0)?)
     }
 
     /// Returns the mount points at this directory and below it, relative to it.
@@ -170,8 +170,7 @@ fn resolve(from: &File, path: &Path, make: Maker, links_left: &mut u32) -> io::R
         // The first name of a full path is the root, which takes the place of the parent.
         let place = path_of(&parent).join(name);
         make(&place)?;
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let entry = File::from(open(&place, flags, Mode::empty())?);
+        let entry = kernel::open_entry(&place)?;
         let found = entry.metadata()?;
         if !found.is_symlink() {
             return Ok(entry);

@@ -5,11 +5,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use baton_protocol::id::BootId;
 use baton_protocol::time::{Instant, UnixTime};
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
 
 /// Returns the monotonic time, which counts sleep.
 pub fn now() -> Instant {
-    let time = clock_gettime(ClockId::Boottime);
+    let time = clock_gettime(crate::kernel::SINCE_BOOT);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
     let nanos = u64::try_from(time.tv_nsec).unwrap_or_default();
     Instant::from_micros(seconds.saturating_mul(1_000_000).saturating_add(nanos / 1_000))

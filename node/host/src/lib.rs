@@ -2,7 +2,7 @@
 //!
 //! * [`config`]: `node.toml`; [`keys`]: the node's files of keys; [`store`]: the releases on its disk; [`daemon`]: baton's own unit
 //! * [`site`]: the files of nginx and PHP-FPM for a group; [`anchor`]: the way through directories that other users can change
-//! * [`connection`]: TCP and TLS with a key; [`quota`]: bounds on connections; [`clock`]: time since the boot
+//! * [`connection`]: TCP and TLS with a key; [`quota`]: bounds on connections; [`clock`]: time since the boot; [`kernel`]: calls that macOS lacks
 //! * [`user`], [`processes`], [`mounts`], [`tcp_table`], [`program`], [`shutdown`], [`older_systemd`]: facts of the machine
 
 pub mod anchor;
@@ -10,6 +10,7 @@ pub mod clock;
 pub mod config;
 pub mod connection;
 pub mod daemon;
+pub mod kernel;
 pub mod keys;
 pub mod mounts;
 pub mod older_systemd;

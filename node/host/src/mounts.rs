@@ -1,13 +1,10 @@
 //! Mounts that a process sees (proc(5)).
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
-
-use rustix::fs::{AtFlags, StatxFlags, statx};
 
 /// Line of a `mountinfo` file.
 pub struct Mount {
@@ -25,18 +22,6 @@ pub fn of(process: impl std::fmt::Display) -> io::Result<Vec<Mount>> {
 /// Returns the mount points of this process.
 pub fn points() -> io::Result<Vec<PathBuf>> {
     Ok(of("self")?.into_iter().map(|it| it.point).collect())
-}
-
-/// Returns the number of the mount on which an open file lies.
-pub fn id_of(file: &File) -> io::Result<u64> {
-    let known = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID).ok();
-    if let Some(known) = known.filter(|it| it.stx_mask & StatxFlags::MNT_ID.bits() != 0) {
-        return Ok(known.stx_mnt_id);
-    }
-    // Before Linux 5.8, only this slower way tells it.
-    let facts = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
-    let id = facts.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
-    id.ok_or_else(|| io::Error::other("the kernel does not name the mount of a file"))
 }
 
 fn parse(text: &[u8]) -> Vec<Mount> {

@@ -14,10 +14,9 @@ use std::time::Duration;
 
 use rustix::net::sockopt::Timeout;
 use rustix::net::sockopt::set_socket_timeout;
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
-use rustix::net::{recv, send, socket_with};
+use rustix::net::{RecvFlags, SendFlags, recv, send};
 
-use baton_host::tcp_table;
+use baton_host::{kernel, tcp_table};
 
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
@@ -113,9 +112,7 @@ fn dump(
     listening: SocketAddr,
     counts: fn(&[u8]) -> bool,
 ) -> io::Result<Vec<SocketAddr>> {
-    let flags = SocketFlags::CLOEXEC;
-    let protocol = Some(netlink::SOCK_DIAG);
-    let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, protocol)?;
+    let socket = kernel::open_diagnostics()?;
     set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_TIMEOUT))?;
     send(&socket, &request(family, listening.port()), SendFlags::empty())?;
     let mut buffer = vec![0; ANSWER_BYTES];

@@ -10,7 +10,7 @@ use baton_api::exit::Failed;
 use baton_api::text::{self, first_of};
 use baton_files::exclusions::Exclusions;
 use baton_files::parallel;
-use baton_files::walk::HISTORY;
+use baton_files::walk::{FINDER_FILE, HISTORY};
 
 /// First words of a pointer, and the sizes that pointers have (git-lfs, `docs/spec.md`). Only files of such a size are opened.
 const POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1";
@@ -65,7 +65,7 @@ impl Contents {
                     found.excluded.push(if kind.is_dir() { path.join("") } else { path });
                 } else if kind.is_dir() {
                     open.push(path);
-                } else if kind.is_file() {
+                } else if kind.is_file() && entry.file_name() != FINDER_FILE {
                     found.settings.extend(holds_settings(&path).then(|| path.clone()));
                     found.files.push(path);
                 }

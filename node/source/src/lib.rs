@@ -12,6 +12,7 @@ pub mod dockerfile;
 pub mod git;
 pub mod github;
 pub mod image;
+mod macos;
 pub mod member;
 pub mod project;
 pub mod upload;
@@ -187,7 +188,15 @@ impl Source {
         if !left.is_empty() {
             caller.tell(|| format!("not uploaded: {}", baton_api::text::named(&left)));
         }
+        source.warn_of_macos(caller);
         Ok(source)
+    }
+
+    /// Warns of files that work only on a Mac.
+    pub fn warn_of_macos(&self, caller: &Caller) {
+        macos::warnings(&self.path)
+            .iter()
+            .for_each(|it| caller.console.warn(&format!("warning: {it}")));
     }
 
     /// Returns a copy of a directory in which its `[build]` can run. The files of a commit are such a copy already.

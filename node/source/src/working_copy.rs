@@ -1,9 +1,10 @@
 //! The files of a project that a commit would have, and their copy, in which a build runs. The directory itself stays as it is.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use ignore::WalkBuilder;
@@ -11,13 +12,13 @@ use ignore::WalkBuilder;
 use super::git;
 use baton_files::access::Access;
 use baton_files::runnable::SERVICE_FILE;
-use baton_files::walk::HISTORY;
+use baton_files::walk::{FINDER_FILE, HISTORY};
 
 /// Files of a directory that git tracks, or would add.
 pub(crate) struct WorkingCopy<'a> {
     directory: &'a Path,
-    /// These files, and the directories above them.
-    paths: BTreeSet<PathBuf>,
+    /// Names of these files, and of the directories above them, for each directory.
+    names: BTreeMap<PathBuf, BTreeSet<OsString>>,
     /// Whether git has listed them. Otherwise they follow from the patterns alone.
     pub(crate) is_listed: bool,
 }
@@ -28,11 +29,12 @@ impl<'a> WorkingCopy<'a> {
         let listed = git::files(directory).filter(|it| !it.is_empty());
         let is_listed = listed.is_some();
         let files = listed.map_or_else(|| by_patterns(directory), Ok)?;
-        Ok(Self {
-            directory,
-            paths: files.iter().flat_map(|it| it.ancestors().map(Path::to_owned)).collect(),
-            is_listed,
-        })
+        let mut names = BTreeMap::<_, BTreeSet<_>>::new();
+        let paths = files.iter().flat_map(|it| it.ancestors());
+        for (parent, name) in paths.filter_map(|it| it.parent().zip(it.file_name())) {
+            names.entry(parent.to_owned()).or_default().insert(name.to_owned());
+        }
+        Ok(Self { directory, names, is_listed })
     }
 
     /// Calls `visit` for each entry, with whether it belongs to the files. Enters only directories that do, and follows no link.
@@ -42,13 +44,24 @@ impl<'a> WorkingCopy<'a> {
     ) -> io::Result<()> {
         let mut open = vec![PathBuf::new()];
         while let Some(parent) = open.pop() {
-            for entry in fs::read_dir(self.directory.join(&parent))? {
-                let entry = entry?;
-                let (path, kind) = (parent.join(entry.file_name()), entry.file_type()?);
-                if entry.file_name() == HISTORY {
+            let (directory, none) = (self.directory.join(&parent), BTreeSet::new());
+            let listed = self.names.get(&parent).unwrap_or(&none);
+            let mut entries = fs::read_dir(&directory)?
+                .map(|entry| entry.and_then(|it| Ok((it.file_name(), it.file_type()?))))
+                .collect::<io::Result<_>>()?;
+            let inode = |name: &OsStr| Some(directory.join(name).symlink_metadata().ok()?.ino());
+            respell(&mut entries, listed, inode).map_err(|[one, other]| {
+                io::Error::other(format!(
+                    "git has both {} and {}, which are one name on this file system. Rename one of them: git mv",
+                    parent.join(one).display(),
+                    parent.join(other).display()
+                ))
+            })?;
+            for (name, kind) in entries {
+                if name == HISTORY || name == FINDER_FILE {
                     continue;
                 }
-                let belongs = self.paths.contains(&path);
+                let (path, belongs) = (parent.join(&name), listed.contains(&name));
                 visit(&path, kind, belongs)?;
                 open.extend((belongs && kind.is_dir()).then_some(path));
             }
@@ -84,6 +97,34 @@ impl<'a> WorkingCopy<'a> {
     }
 }
 
+/// Gives the entries of a directory the names that git has `listed` for them. On macOS, `Logo.png` also opens `logo.png`, and `é` the
+/// same letter in two code points. A checkout on Linux has the names of git, so the build must get those.
+///
+/// # Errors
+/// Git has these two names for one entry.
+fn respell<T>(
+    entries: &mut BTreeMap<OsString, T>,
+    listed: &BTreeSet<OsString>,
+    inode: impl Fn(&OsStr) -> Option<u64>,
+) -> Result<(), [OsString; 2]> {
+    let unseen = listed.iter().filter(|it| !entries.contains_key(*it));
+    let unseen = Vec::from_iter(unseen.filter_map(|it| Some((inode(it)?, it))));
+    if unseen.is_empty() {
+        return Ok(());
+    }
+    let mut stored =
+        BTreeMap::from_iter(entries.keys().filter_map(|it| Some((inode(it)?, it.clone()))));
+    for (inode, name) in unseen {
+        let Some(old) = stored.insert(inode, name.clone()) else { continue };
+        if listed.contains(&old) {
+            return Err([old, name.clone()]);
+        }
+        let entry = entries.remove(&old);
+        entries.extend(entry.map(|it| (name.clone(), it)));
+    }
+    Ok(())
+}
+
 /// Returns the paths that no `.gitignore` names. In a repository, those of the directories above count, too.
 fn by_patterns(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let is_refused = git::is_refused(directory);
@@ -107,6 +148,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn where_names_have_no_case_a_build_gets_those_of_git() {
+        let stored = ["cafe\u{301}", "ignored", "logo.png"];
+        let inode = |name: &OsStr| {
+            let folded = name.to_str()?.to_lowercase().replace('é', "e\u{301}");
+            stored.iter().position(|it| *it == folded).map(|it| it as u64)
+        };
+        let respelled = |listed: &[&str]| {
+            let mut entries = stored.map(|it| (it.into(), ())).into();
+            respell(&mut entries, &listed.iter().map(OsString::from).collect(), inode)
+                .map(|()| Vec::from_iter(entries.into_keys()))
+        };
+        assert_eq!(
+            respelled(&["Logo.png", "café", "deleted"]).unwrap(),
+            ["Logo.png", "café", "ignored"]
+        );
+        assert_eq!(respelled(&["Logo.png", "logo.png"]).unwrap_err(), ["logo.png", "Logo.png"]);
+    }
+
+    #[test]
     fn a_build_gets_what_git_tracks_or_would_add_and_an_untracked_file_is_a_change() {
         let root = tempfile::tempdir().unwrap();
         let shell = |script: &str| {
@@ -117,7 +177,7 @@ mod tests {
         };
         shell(
             "git init -q repo; cd repo; printf '*.key\nlib/\n' >.gitignore; echo notes >>.git/info/exclude; mkdir -p site/lib site/old; cd site
-            touch baton.toml secret.key notes lib/app.js lib/other.js old/passwd; git add -f baton.toml lib/app.js old ../.gitignore
+            touch .DS_Store baton.toml secret.key notes lib/app.js lib/other.js old/passwd; git add -f baton.toml lib/app.js old ../.gitignore
             git -c user.name=ann -c user.email=ann@shop.example commit -qm first",
         );
         let site = root.path().join("repo/site");

@@ -169,7 +169,7 @@ async fn adopt(caller: &Caller, request: &Request) -> Outcome {
     }
     if version.is_none() && signer_here(caller)?.is_none() {
         return Err(Failed::refused(format!(
-            "{group} has no release yet, and this server has no key to make one. Adopt the service on the server that founded the mesh first, and then repeat this command"
+            "{group} has no release yet, and this server has no key to make one. Adopt the service on the server that founded the mesh first, and then repeat this command. If that server is lost: baton recover"
         )));
     }
     if !caller.console.confirm("Adopt it like this? To change something: baton adopt --help") {

@@ -14,7 +14,7 @@ use baton_files::runnable::SERVICE_FILE;
 use baton_files::walk::HISTORY;
 
 /// Bits of a mode that count: the kind of the file, and the rights that a release can have.
-const MODE_BITS: u32 = libc::S_IFMT | 0o755;
+const MODE_BITS: u32 = 0o170_755;
 
 /// Hash of the files of a project, without its `baton.toml`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -304,6 +304,7 @@ async fn checked_source(caller: &Caller, request: &Request) -> Result<Source, Fa
     build::refuse(&source)?;
     source.check(caller, request.version.as_ref())?;
     let source = request.with_build(caller, source)?;
+    source.warn_of_macos(caller);
     Ok(source)
 }
 

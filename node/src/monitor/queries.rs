@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
-use super::{Monitor, builder, data, fitness, needs, output, site, storage};
+use super::{Monitor, builder, data, deployers, fitness, needs, output, site, storage};
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
 use baton_api::Question;
 use baton_api::health::{MeshHealth, NodeHealth};
@@ -75,15 +75,12 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
             }));
         }
         if let Some(group) = fitness::group_in(question) {
-            let Ok(place) = Arc::clone(&looks).try_acquire_owned() else {
-                return QueryReply::Never;
-            };
             let config = Arc::clone(&config);
-            let look = tokio::task::spawn_blocking(move || {
-                let _place = place;
-                serde_json::to_vec(&Fitness::of(&config, &group)).unwrap_or_default()
-            });
-            return QueryReply::Later(Box::pin(async move { look.await.unwrap_or_default() }));
+            return on_thread(&looks, move || Fitness::of(&config, &group));
+        }
+        if question == deployers::QUESTION {
+            let config = Arc::clone(&config);
+            return on_thread(&looks, move || deployers::key_in(&config.data_dir));
         }
         if let Some(group) = site::group_in(question) {
             let Ok(place) = Arc::clone(&looks).try_acquire_owned() else {
@@ -97,19 +94,13 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
             }));
         }
         if let Ok(invitation) = serde_json::from_slice::<Invitation>(question) {
-            let Ok(place) = Arc::clone(&looks).try_acquire_owned() else {
-                return QueryReply::Never;
-            };
             let (config, checked) = (Arc::clone(&config), invitation.check(node));
-            let step = tokio::task::spawn_blocking(move || {
-                let _place = place;
-                let setup = checked.map_or_else(
+            return on_thread(&looks, move || {
+                checked.map_or_else(
                     |why| BalancerSetup::Failed { why },
                     |()| invitation.answer(&config),
-                );
-                serde_json::to_vec(&setup).unwrap_or_default()
+                )
             });
-            return QueryReply::Later(Box::pin(async move { step.await.unwrap_or_default() }));
         }
         let answer = match serde_json::from_slice(question) {
             Ok(claim) if node.leads() => serde_json::to_vec(&claims.answer(now, claim)).ok(),
@@ -117,6 +108,19 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
         };
         QueryReply::Now(answer.unwrap_or_default())
     })
+}
+
+/// Answers with the result of work that blocks, if one of the `places` is free.
+fn on_thread<T: serde::Serialize>(
+    places: &Arc<Semaphore>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> QueryReply {
+    let Ok(place) = Arc::clone(places).try_acquire_owned() else { return QueryReply::Never };
+    let answer = tokio::task::spawn_blocking(move || {
+        let _place = place;
+        serde_json::to_vec(&work()).unwrap_or_default()
+    });
+    QueryReply::Later(Box::pin(async move { answer.await.unwrap_or_default() }))
 }
 
 impl Monitor {

@@ -8,7 +8,7 @@ use super::handlers::{
     settings, transfers,
 };
 use super::openapi::Api;
-use crate::monitor::overview;
+use crate::monitor::{deployers, overview};
 use baton_api::export::Export;
 use baton_api::{routes, view};
 
@@ -44,6 +44,7 @@ pub(super) fn all() -> Api {
         .add(routes::audit(), async |State(node): Node| look(&node, |it, _| view::audit(it)).await)
         .add(routes::export(), async |State(node): Node| look(&node, Export::of).await)
         .add(routes::health(), async |State(monitor): Monitored| Json(monitor.check_health().await))
+        .add(routes::deployers(), async |State(node): Node| Json(deployers::of(&node).await))
         .add(routes::balancer(), groups::balancer)
         .add(routes::rollout(), rollouts::rollout)
         .add(routes::steer(), rollouts::order)

@@ -13,7 +13,7 @@ use super::slot::HOME;
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,procps,curl,git,\
                         ca-certificates,less,haproxy,gunicorn,nodejs,openssh-server,sudo,python3-apt,\
                         docker.io,podman,runc,busybox-static,node-ws,python3-django,python3-celery,\
-                        python3-redis,redis-server,nginx-light,python3-venv,certbot,pebble,keepalived";
+                        python3-redis,redis-server,nginx-light,python3-venv,certbot,pebble,keepalived,libarchive-tools";
 
 /// Packages of the servers for the applications of the guide. Only `./check full` needs them.
 const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,haproxy,openssh-server,sudo,\

@@ -17,6 +17,7 @@ mod gallery;
 mod generated_units;
 mod groups;
 mod laptop;
+mod macos;
 mod maintenance;
 mod packages;
 mod service;

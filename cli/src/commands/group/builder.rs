@@ -63,7 +63,7 @@ pub(super) async fn authorize(
         }
         (_, Mesh::Here(_)) => {
             return Err(Failed::refused(
-                "this server signs no releases. Run this command on the server that founded the mesh",
+                "this server signs no releases. Run this command on the server that founded the mesh. If that server is lost: baton recover",
             ));
         }
     }

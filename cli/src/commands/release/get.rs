@@ -22,7 +22,7 @@ use crate::laptop::relay::Relay;
 use crate::laptop::transfer;
 use crate::output::done;
 use crate::signals::Signals;
-use crate::ssh::{Input, Remote, quoted, run_here};
+use crate::ssh::Remote;
 use crate::transfer::{fetch, keep};
 use crate::value::parse_duration;
 
@@ -97,11 +97,12 @@ fn download(shared: &Shared, server: &Remote, arguments: &Arguments, to: &Path) 
         &script,
         Access::Private.file(&archive).map_err(Failed::error)?,
     )?;
-    let unpack = format!("tar -x --no-same-owner -C {}", quoted(&copy.path().to_string_lossy()));
-    let unpacked = run_here(&unpack, Input::File(File::open(&archive).map_err(Failed::error)?))?;
-    if !unpacked.succeeded {
-        return Err(Failed::error(unpacked.stderr.trim()));
-    }
+    let mut archive = tar::Archive::new(File::open(&archive).map_err(Failed::error)?);
+    // Where names have no case, `Readme` would replace `README` without a word.
+    archive.set_overwrite(false);
+    archive
+        .unpack(copy.path())
+        .map_err(|error| Failed::error(format!("{:#}", anyhow::Error::from(error))))?;
     deliver(shared, copy.path(), to, serde_json::from_value(fetched).map_err(Failed::error)?)
 }
 

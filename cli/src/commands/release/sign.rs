@@ -68,6 +68,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         .with_image(&caller, &image.into(), None)
         .await?;
     source.check(&caller, Some(&version))?;
+    source.warn_of_macos(&caller);
     let (directory, origin) = (source.path.clone(), source.origin.clone());
     check_outside(&directory, beside)?;
     let new = NewRelease { directory, service, version, origin };

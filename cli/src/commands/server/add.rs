@@ -101,6 +101,7 @@ pub async fn run(
             entered.push(Server { name: name.to_string(), access, reloads });
             servers.push(name);
         }
+        crate::deployers::offer(shared, &mesh, &entered, consent.yes).await?;
     }
     if prepares {
         preparation::prepare(shared, entered, |_| request.clone(), consent.yes).await?;

@@ -112,6 +112,7 @@ async fn by_ssh(
         laptop.note(|project| project.forget(name.as_str()))?;
     }
     let server = Server { name: successor.to_string(), access, reloads: false };
+    crate::deployers::offer(shared, &mesh, std::slice::from_ref(&server), yes).await?;
     let mut told = Vec::new();
     for group in &(&roles.serves | &roles.balances) | &roles.builds {
         let succession = Succession::of(&roles, &group, &successor);

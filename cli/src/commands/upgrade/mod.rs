@@ -12,7 +12,6 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{LevelView, Status};
 use baton_files::paths::DATA_DIR;
 use baton_protocol::level::Level;
-use baton_source::CHECKOUTS;
 use serde_json::json;
 
 use crate::context::Shared;
@@ -76,7 +75,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     if arguments.here {
         let system = System::here()?;
         let package = offer.choose("this server", &system)?;
-        check_level(shared, &status, package)?;
+        check_level(shared, &status, package, None)?;
         return here::run(shared, &system, package).await;
     }
     let servers = reach(
@@ -90,7 +89,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         let package =
             offer.choose(name, &remote.as_deref().map_or_else(System::here, System::of)?)?;
         if !packages.iter().any(|it| std::ptr::eq(*it, package)) {
-            check_level(shared, &status, package)?;
+            check_level(shared, &status, package, remote.as_deref())?;
         }
         packages.push(package);
     }
@@ -118,21 +117,31 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 }
 
 /// Refuses a package whose daemon the mesh would refuse.
-fn check_level(shared: &Shared, status: &Status, package: &Package) -> Result<(), Failed> {
+fn check_level(
+    shared: &Shared,
+    status: &Status,
+    package: &Package,
+    server: Option<&Remote>,
+) -> Result<(), Failed> {
     let needed = status.level.as_ref().map_or(Level::LOWEST, |level| Level(level.mesh));
     if needed == Level::LOWEST {
         return Ok(());
     }
     // Not in the directory for temporary files, where programs may be forbidden to run.
-    let parent = if shared.laptop.is_some() { Path::new(CHECKOUTS) } else { &shared.data_dir };
+    let parent = if server.is_some() { Path::new("/var/lib") } else { &shared.data_dir };
     let ask = format!(
         r#""$program" --version >/dev/null; "$program" level highest || echo {}"#,
         Level::LOWEST
     );
     let script = package.kind.unpack(&ssh::quoted(&parent.to_string_lossy()), &ask);
-    // A program that does not run here fails on its first server, with its own error.
-    match ssh::run_here(&script, ssh::Input::File(package.open()?))?.stdout.trim().parse::<Level>()
-    {
+    // This machine may have another system or processor than the package needs.
+    let input = ssh::Input::File(package.open()?);
+    let ended = match server {
+        Some(server) => server.run(&script, input)?,
+        None => ssh::run_here(&script, input)?,
+    };
+    // A program that does not run fails on its first server, with its own error.
+    match ended.stdout.trim().parse::<Level>() {
         Ok(highest) if highest < needed => Err(Failed::refused(format!(
             "this package is too old: it understands level {highest}, and the mesh has risen to level {needed}. Nothing was changed"
         ))),

@@ -1,5 +1,7 @@
 //! Steps on another server. Each one finds out first whether it is done already.
 
+use std::time::{Duration, Instant};
+
 use baton_api::exit::Failed;
 use baton_api::view::Status;
 use baton_protocol::trust::certificate::MemberRole;
@@ -8,8 +10,11 @@ use baton_protocol::trust::token::JoinToken;
 
 use super::known::MeshOfServer;
 use crate::package::{self, Package, System};
-use crate::ssh::mesh::{Mesh, Step};
+use crate::ssh::mesh::{LOOK_EVERY, Mesh, Step};
 use crate::ssh::{Input, Remote, last_line, quoted, without_user};
+
+/// Time in which the leader removes a server that has left.
+const REMOVED_WITHIN: Duration = Duration::from_secs(90);
 
 /// Prints the status of the daemon, which may have to start first. Prints nothing on a server in no mesh.
 const STATUS: &str = r#"[ -e /var/lib/baton/mesh ] || exit 0
@@ -59,6 +64,9 @@ pub async fn is_member(mesh: &Mesh, server: &Remote) -> Result<bool, Failed> {
     if let Some(status) = status(server)?
         && status.node.is_some()
     {
+        if status.has_left {
+            return await_removal(mesh, &server.host, &status.id).await.map(|()| false);
+        }
         let members = mesh.nodes().await?;
         if members.iter().any(|member| member.id == status.id) {
             return Ok(true);
@@ -70,6 +78,20 @@ pub async fn is_member(mesh: &Mesh, server: &Remote) -> Result<bool, Failed> {
         )));
     }
     Ok(false)
+}
+
+/// Waits until the name of a server that has left is free again.
+async fn await_removal(mesh: &Mesh, host: &str, id: &str) -> Result<(), Failed> {
+    let until = Instant::now() + REMOVED_WITHIN;
+    while mesh.nodes().await?.iter().any(|it| it.id == id) {
+        if Instant::now() >= until {
+            return Err(Failed::error(format!(
+                "{host}: the server has left, and the mesh has not removed it yet: baton status"
+            )));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Ok(())
 }
 
 /// Returns the status of a server's daemon; `None` if the server is in no mesh.

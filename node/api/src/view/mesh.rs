@@ -43,6 +43,9 @@ pub struct Status {
     pub id: String,
     /// Name of this node in the mesh; `None` until it is a member.
     pub node: Option<String>,
+    /// Whether this node has left the mesh. It may not hear of its removal afterwards.
+    #[serde(default)]
+    pub has_left: bool,
     /// Number of members.
     pub members: usize,
     /// Number of members to which this node is connected, itself included.
@@ -386,6 +389,7 @@ pub fn status(this: &Node, now: Instant) -> Status {
             })
             .collect(),
         applied: fleet.applied().0,
+        has_left: fleet.has_left(this.id()),
         log_floor: this.log_floor().0,
         level: Some(level(this, now)),
         maintenance: maintenance(this, now),

@@ -7,6 +7,7 @@ mod balanced;
 mod balancer;
 mod credential;
 mod data;
+mod deployers;
 mod front;
 mod history;
 mod job;
@@ -28,7 +29,8 @@ mod traffic;
 mod words;
 
 pub use {
-    action::*, audit::*, balanced::*, balancer::*, credential::*, data::*, front::*, history::*,
-    job::*, join_token::*, level::*, maintenance::*, mesh::*, notice::*, obstacle::*, overview::*,
-    permit::*, plan::*, release::*, roles::*, rollout::*, site::*, spread::*, traffic::*, words::*,
+    action::*, audit::*, balanced::*, balancer::*, credential::*, data::*, deployers::*, front::*,
+    history::*, job::*, join_token::*, level::*, maintenance::*, mesh::*, notice::*, obstacle::*,
+    overview::*, permit::*, plan::*, release::*, roles::*, rollout::*, site::*, spread::*,
+    traffic::*, words::*,
 };

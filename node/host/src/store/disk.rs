@@ -3,16 +3,16 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
 
 use baton_protocol::artifact::path::SafePath;
-use rustix::fs::{FallocateFlags, fallocate};
 
 #[cfg(test)]
 use super::power_cut::{Change, note};
 use crate::anchor::Anchor;
+use crate::kernel;
+pub(super) use crate::kernel::await_writeback;
 use baton_files::access::Access;
 use baton_files::error::{At, StoreError};
 use baton_files::file::{Replacement, Step};
@@ -47,7 +47,7 @@ pub(super) fn sync(file: &File, path: &Path) -> Result<(), StoreError> {
 /// Makes everything durable in the file system that holds `path`.
 pub(super) fn sync_all(path: &Path) -> Result<(), StoreError> {
     let file = File::open(path).at("open", path)?;
-    rustix::fs::syncfs(&file).at("sync the file system of", path)?;
+    kernel::sync_file_system(&file).at("sync the file system of", path)?;
     #[cfg(test)]
     note(Change::SyncAll(path.to_owned()));
     Ok(())
@@ -214,7 +214,7 @@ pub(super) fn write_at(
     file.write_all_at(bytes, offset).at("write", path)?;
     if bytes.len() >= WRITEBACK_BYTES_MIN {
         // If the kernel refuses, only the sync at the end takes longer.
-        let _ = sync_range(file, offset..offset + bytes.len() as u64, libc::SYNC_FILE_RANGE_WRITE);
+        let _ = kernel::start_writeback(file, offset..offset + bytes.len() as u64);
     }
     Ok(())
 }
@@ -225,27 +225,7 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
 
 /// Makes a hole. Returns `false` if the file system has none or the range is too short to be worth one.
 pub(super) fn punch_hole(file: &File, offset: u64, len: usize) -> bool {
-    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-    len >= BLOCK && fallocate(file, flags, offset, len as u64).is_ok()
-}
-
-/// Waits until the disk has taken a range. This makes nothing durable. An error must not be dropped: the kernel reports a failed write
-/// only once, so the sync at the end would succeed.
-pub(super) fn await_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
-    match sync_range(file, range, libc::SYNC_FILE_RANGE_WAIT_BEFORE) {
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
-        result => result,
-    }
-}
-
-/// Starts or awaits the writeback of a range.
-fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result<()> {
-    use std::os::fd::AsRawFd;
-    let [start, len] = [range.start, range.end - range.start].map(u64::cast_signed);
-    // SAFETY: the descriptor is open as long as `file` is borrowed, and no memory is passed.
-    #[allow(unsafe_code)] // rustix has no sync_file_range
-    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), start, len, flags) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    len >= BLOCK && kernel::punch_hole(file, offset..offset + len as u64).is_ok()
 }
 
 /// Gives a file a second name; `false` if the file system refuses.
@@ -276,7 +256,7 @@ pub(super) fn link_entry(from: &Anchor, to: &Anchor, entry: &SafePath) -> bool {
 
 /// Lets `to` share the blocks of `from`; `false` if the file system cannot.
 pub(super) fn share_blocks(from: &File, to: &File, path: &Path) -> bool {
-    if let Err(error) = rustix::fs::ioctl_ficlone(to, from) {
+    if let Err(error) = kernel::share_blocks(from, to) {
         tracing::trace!(path = %path.display(), %error, "no shared blocks");
         return false;
     }

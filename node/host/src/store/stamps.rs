@@ -106,7 +106,8 @@ impl Predecessor {
         // Somebody may have edited the stored file. The types of these numbers differ between processors.
         let is_as_packed = self.files.stat(&entry.path).is_ok_and(|it| {
             FileType::from_raw_mode(it.st_mode).is_file()
-                && (i128::from(it.st_size), it.st_mode & 0o7777) == (size.into(), mode)
+                && (i128::from(it.st_size), u64::from(it.st_mode & 0o7777))
+                    == (size.into(), mode.into())
                 && (it.st_mtime.into(), it.st_mtime_nsec.into()) <= self.packed_at
         });
         let is_linked = is_as_packed

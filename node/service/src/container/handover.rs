@@ -246,7 +246,8 @@ async fn copy(
             Err(String::from_utf8_lossy(&unpacked.stderr).trim().to_owned())
         }
         Ok(found) if found.is_dir() => {
-            let synced = fs::File::open(&copied).and_then(|it| Ok(rustix::fs::syncfs(it)?));
+            let synced =
+                fs::File::open(&copied).and_then(|it| baton_host::kernel::sync_file_system(&it));
             synced.and_then(|()| fs::rename(&copied, place)).map_err(failed)
         }
         _ => Err("it is no directory".to_owned()),

@@ -7,7 +7,7 @@ use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::Path;
 
 pub(crate) use baton_host::anchor::{Anchor, Limits};
-use rustix::fs::{AtFlags, syncfs, unlinkat};
+use rustix::fs::{AtFlags, unlinkat};
 use rustix::process::geteuid;
 
 use super::step;
@@ -97,7 +97,7 @@ impl Changes for Anchor {
 
     fn sync(&self) -> io::Result<()> {
         // Tests make thousands of switches, on the file system of a whole machine.
-        if cfg!(test) { Ok(()) } else { Ok(syncfs(self.file())?) }
+        if cfg!(test) { Ok(()) } else { baton_host::kernel::sync_file_system(self.file()) }
     }
 }
 

@@ -5,10 +5,10 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use baton_host::kernel::lease;
 use rustix::fs::{Mode, OFlags, open};
 
 use super::anchor::Changes as _;
@@ -171,18 +171,4 @@ pub(super) fn separate(parent: &Anchor, kept: &Path, is_new: bool) -> io::Result
     step::exchange(&old, &new)?;
     journals.iter().try_for_each(|journal| parent.clear(journal))?;
     home.sync().map(|()| true)
-}
-
-/// Returns whether nobody else has a file open or waits to open it. Until the file is closed here, the kernel then lets others wait.
-#[allow(unsafe_code)] // rustix has no leases
-fn lease(file: &File) -> bool {
-    /// Command that libc lacks for some systems (fcntl(2)).
-    const F_SETSIG: libc::c_int = 10;
-    let descriptor = file.as_raw_fd();
-    // SAFETY: the descriptor is open as long as `file` is borrowed, and no memory is passed.
-    unsafe {
-        // The kernel announces a process that waits with SIGIO, which would end the daemon. SIGURG is ignored.
-        libc::fcntl(descriptor, F_SETSIG, libc::SIGURG) == 0
-            && libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_WRLCK) == 0
-    }
 }

@@ -7,7 +7,8 @@ use std::collections::HashMap;
 use std::io::{self, Read as _};
 use std::net::{IpAddr, SocketAddr};
 
-use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use baton_host::kernel::{Instruction, watch_packets};
+use socket2::Socket;
 use tokio::time::Instant;
 
 /// Bytes of a packet that are copied.
@@ -40,10 +41,7 @@ pub(super) struct Requests {
 impl Requests {
     /// Begins to watch. This needs the capability `CAP_NET_RAW`.
     pub(super) fn watch(listen: SocketAddr, ready_path: Option<String>) -> io::Result<Self> {
-        let all =
-            Protocol::from(i32::from(u16::try_from(libc::ETH_P_ALL).unwrap_or_default().to_be()));
-        let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(all))?;
-        socket.attach_filter(&filter(listen.port()))?;
+        let socket = watch_packets(&filter(listen.port()))?;
         let routine = ready_path.into_iter().chain(["/metrics".to_owned()]).collect();
         Ok(Self { socket: Some(socket), listen, routine, earlier: HashMap::new(), last: None })
     }
@@ -130,12 +128,12 @@ impl<'a> Segment<'a> {
 }
 
 /// Returns the program in classic BPF that accepts incoming segments for `port` whose data begins with a method.
-fn filter(port: u16) -> Vec<SockFilter> {
+fn filter(port: u16) -> Vec<Instruction> {
     /// Place of the packet's type, and the type of an outgoing one.
     const TYPE: u32 = 0xffff_f004;
     const OUTGOING: u32 = 4;
-    let step = |code, value| SockFilter::new(code, 0, 0, value);
-    let equals = |value, then_skip, else_skip| SockFilter::new(0x15, then_skip, else_skip, value);
+    let step = |code, value| (code, 0, 0, value);
+    let equals = |value, then_skip, else_skip| (0x15, then_skip, else_skip, value);
     let refuse = || step(0x06, 0);
     let mut program = vec![
         step(0x20, TYPE),

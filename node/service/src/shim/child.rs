@@ -8,10 +8,11 @@ use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
 use std::time::Duration;
 
+use baton_host::kernel;
 use baton_protocol::codec;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Signal, pidfd_send_signal};
-use rustix::time::{ClockId, clock_gettime};
+use rustix::process::Signal;
+use rustix::time::clock_gettime;
 use tokio::time::sleep;
 
 use super::containment::MARK;
@@ -68,7 +69,7 @@ impl Child {
 
     pub fn signal(&self, signal: Signal) {
         // This fails only if the process has ended, which is noticed elsewhere.
-        let _ = pidfd_send_signal(&self.handle, signal);
+        let _ = kernel::signal_process(&self.handle, signal);
     }
 
     /// Waits for the end of an adopted child. The end of the shim's own children is reported by SIGCHLD.
@@ -121,5 +122,5 @@ fn has_ended(handle: &OwnedFd) -> bool {
 }
 
 fn since_boot() -> Duration {
-    clock_gettime(ClockId::Boottime).try_into().unwrap_or_default()
+    clock_gettime(kernel::SINCE_BOOT).try_into().unwrap_or_default()
 }

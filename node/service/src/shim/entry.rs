@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
+use baton_host::kernel;
 use rustix::io::{FdFlags, fcntl_setfd};
-use rustix::process::{getpid, set_child_subreaper, setsid};
-use rustix::thread::set_name;
+use rustix::process::setsid;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{broadcast, mpsc};
@@ -149,7 +149,7 @@ fn keep_inherited_back() -> io::Result<()> {
 
 fn run(options: &Options) -> io::Result<()> {
     // The shim was started through /proc/self/exe, and would be shown as `exe`.
-    set_name(PROCESS_NAME)?;
+    kernel::name_process(PROCESS_NAME)?;
     Access::Private.directory(&options.dir)?;
     let dir = fs::canonicalize(&options.dir)?;
     fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
@@ -161,7 +161,7 @@ fn run(options: &Options) -> io::Result<()> {
     Access::Private
         .write(dir.join("shim.pid"), format!("{} {} {}\n", me.pid, me.start_time, me.boot_id))?;
     let containment = contain(&dir, options.process_tree);
-    set_child_subreaper(Some(getpid()))?;
+    kernel::adopt_orphans()?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(serve_dir(
         dir,
         containment,

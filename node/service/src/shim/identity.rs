@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 
 /// Process, identified by its id, its start time and the boot.
@@ -51,7 +51,7 @@ impl Identity {
 /// Opens a handle on the process that has this id, whichever it is.
 pub(super) fn open_pidfd(pid: u32) -> io::Result<Option<OwnedFd>> {
     let Some(pid) = to_pid(pid) else { return Ok(None) };
-    match pidfd_open(pid, PidfdFlags::empty()) {
+    match baton_host::kernel::open_process(pid) {
         Ok(handle) => Ok(Some(handle)),
         Err(rustix::io::Errno::SRCH) => Ok(None),
         Err(error) => Err(error.into()),

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use rustix::fs::{CWD, Mode, mkfifoat};
+use baton_host::kernel;
 use tokio::net::unix::pipe;
 
 use super::message::LAST_LINES;
@@ -41,12 +41,12 @@ pub(super) struct Output {
 impl Output {
     pub fn open(dir: &Path) -> io::Result<Self> {
         let fifo = dir.join("output.fifo");
-        match mkfifoat(CWD, &fifo, Mode::RUSR | Mode::WUSR) {
+        match kernel::make_pipe(&fifo) {
             Ok(()) | Err(rustix::io::Errno::EXIST) => {}
             Err(error) => return Err(error.into()),
         }
-        let pipe = pipe::OpenOptions::new().read_write(true).open_receiver(&fifo)?;
-        if let Err(error) = rustix::pipe::fcntl_setpipe_size(&pipe, PIPE_BYTES) {
+        let pipe = pipe::Receiver::from_file(File::options().read(true).write(true).open(&fifo)?)?;
+        if let Err(error) = kernel::resize_pipe(&pipe, PIPE_BYTES) {
             eprintln!("shim: the pipe of the output stays small: {error}");
         }
         Ok(Self { fifo, pipe, log: Log::open(dir)?, buffer: vec![0; READ_BYTES] })

@@ -105,7 +105,7 @@ fn descendants(process: u32) -> Vec<u32> {
 
 /// Returns each process with its parent. A server may lack `ps`, and only Linux has these files.
 fn parents() -> Vec<(u32, u32)> {
-    let lines = match std::fs::read_dir("/proc") {
+    let lines = match std::fs::metadata("/proc/self").and_then(|_| std::fs::read_dir("/proc")) {
         Ok(processes) => {
             let line = |process: std::fs::DirEntry| {
                 let facts = std::fs::read(process.path().join("stat")).ok()?;

@@ -103,8 +103,18 @@ pub fn lacking(directory: &Path) -> Vec<PathBuf> {
 
 /// Returns whether `directory` has a file that git neither tracks nor ignores.
 pub fn has_untracked(directory: &Path) -> bool {
-    answer(directory, &["ls-files", "--others", "--exclude-standard"], None)
-        .is_some_and(|it| !it.is_empty())
+    answer(
+        directory,
+        &[
+            "ls-files",
+            "--others",
+            "--exclude-standard",
+            "--exclude",
+            baton_files::walk::FINDER_FILE,
+        ],
+        None,
+    )
+    .is_some_and(|it| !it.is_empty())
 }
 
 /// Returns whether `directory` is in a repository about which git does not answer, such as that of another user.

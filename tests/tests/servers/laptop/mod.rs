@@ -3,7 +3,7 @@
 mod builds;
 mod commands;
 mod cuts;
-mod readme;
+pub(crate) mod readme;
 mod runtimes;
 mod team;
 
@@ -60,6 +60,6 @@ fn say(laptop: &Server, line: &str, code: i32) -> String {
 }
 
 #[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
+pub(crate) fn assert_has(text: &str, parts: &[&str]) {
     assert!(parts.iter().all(|it| text.contains(it)), "{parts:?} are not all in:\n{text}");
 }

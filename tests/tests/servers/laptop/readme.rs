@@ -40,7 +40,7 @@ fn urls(answer: &str) -> String {
 
 /// Python with which the project runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Python {
+pub(crate) enum Python {
     /// The one that `baton new` proposes, from a mirror.
     OfRelease,
     /// Debian's own, which takes half the time.
@@ -48,7 +48,7 @@ enum Python {
 }
 
 /// Follows the section "Set it up".
-fn set_up(lab: &Lab, python: Python) {
+pub(crate) fn set_up(lab: &Lab, python: Python) {
     let laptop = &lab[LAPTOP];
     // The servers of a lab reach no index of packages. Debian 11 has the oldest Python.
     let wheels = tempfile::tempdir().unwrap();

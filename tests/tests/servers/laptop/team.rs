@@ -4,6 +4,7 @@ use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::package::debian_package;
 
+use super::assert_has;
 use crate::groups::typed;
 
 #[test]
@@ -38,7 +39,6 @@ fn a_project_follows_two_meshes_of_servers_with_one_host_name_and_noisy_logins()
         "{known}"
     );
     typed(&lab, "baton --ssh dev@web3 leave && ! baton connect | grep web3", 0);
-    lab["web1"].wait_for("! baton server list | grep debian");
     typed(&lab, "baton server add dev@web3 -g web", 0);
     lab["web3"].cut_power();
     assert!(typed(&lab, "baton connect dev@web1,dev@web3", 0).contains("warning: dev@web3"));
@@ -46,4 +46,39 @@ fn a_project_follows_two_meshes_of_servers_with_one_host_name_and_noisy_logins()
     lab["stage"]
         .output("echo 'MaxSessions 1' >/etc/ssh/sshd_config.d/one.conf && systemctl restart ssh");
     assert!(typed(&lab, "baton --mesh staging status", 2).contains("MaxSessions"));
+}
+
+#[test]
+fn two_commands_replace_a_lost_founder_and_only_an_answer_gives_a_key() {
+    let Some(lab) = Lab::start([LAPTOP, "web1", "web2", "web3", "web4", "lb1"]) else { return };
+    lab.set_up_laptop(&debian_package());
+    let founded = typed(&lab, "baton init acme --with dev@web1 --witness dev@lb1", 0);
+    let key = founded.lines().find(|it| it.matches('-').count() == 13).unwrap();
+    typed(&lab, "baton group create web --servers web1 --port 8000", 0);
+    let advice = ["only web1 has a key to deploy", "baton key new web2"];
+    assert_has(&typed(&lab, "baton server add dev@web2 dev@web3 -g web --yes", 0), &advice);
+    assert_has(&typed(&lab, "baton status", 0), &advice);
+
+    lab["web1"].cut_power();
+    lab["web3"].wait_for("baton status | grep '4, 3 connected'");
+    let refusal = typed(&lab, "echo blue | baton env set COLOR", 2);
+    assert_has(&refusal, &["baton --ssh dev@web2 recover", "baton server replace web1 USER@"]);
+    // Any server can take over, also one that is not the next in the laptop's list.
+    let recovered = typed(&lab, &format!("echo {key} | baton --ssh dev@web3 recover"), 0);
+    assert_has(&recovered, &["next: baton server replace"]);
+    let replaced = typed(
+        &lab,
+        "script -qec 'baton server replace web1 dev@web4' /dev/null < <(echo y; exec sleep 120 2>&-)",
+        0,
+    );
+    assert_has(&replaced, &["Only web3 has a key", "web4 can deploy, too", "web4 has replaced"]);
+    typed(
+        &lab,
+        "echo blue | baton --ssh dev@web4 env set COLOR && ! baton status | grep 'key to deploy'",
+        0,
+    );
+    assert_has(
+        &typed(&lab, "baton connect", 0),
+        &["on dev@web3, or else dev@web4, or else dev@web2\n"],
+    );
 }

@@ -1,0 +1,55 @@
+//! Mesh in which only one server can deploy: the advice of `baton status`, and the offer of a key to a new server.
+
+use baton_api::exit::Failed;
+use baton_api::view::{Deployers, Level, Notice};
+use baton_protocol::trust::credential::Rights;
+
+use crate::context::Shared;
+use crate::output::{Format, is_accepted};
+use crate::preparation::Server;
+use crate::ssh::mesh::{Mesh, Step};
+use crate::ssh::setup::server::replace_key;
+
+fn advice(only: &str, other: &str, login: &str) -> String {
+    format!(
+        "only {only} has a key to deploy. So that {other} can deploy while {only} is down: baton key new {other} --all-services --all-groups | \
+         baton --ssh {login} key use"
+    )
+}
+
+/// Returns the advice for `baton status`. An older daemon does not know the call.
+pub async fn notice(shared: &Shared) -> Option<Notice> {
+    let deployers = shared.client().deployers().await.ok()?;
+    let other = deployers.without_key.first()?;
+    Some(Notice { level: Level::Advice, text: advice(deployers.only()?, other, other) })
+}
+
+/// Offers a key to one of these servers. Whoever has that key can run code on all servers, so only a person's answer gives it: a
+/// command that is `unattended` prints the advice.
+pub async fn offer(
+    shared: &Shared,
+    mesh: &Mesh,
+    new: &[Server],
+    unattended: bool,
+) -> Result<(), Failed> {
+    let Ok(deployers) = mesh.take::<Deployers>(Step::Deployers).await else { return Ok(()) };
+    let candidate = new.iter().find(|it| deployers.without_key.contains(&it.name));
+    let Some((only, Server { name, access: Mesh::There(server), .. })) =
+        deployers.only().zip(candidate)
+    else {
+        return Ok(());
+    };
+    let question = format!(
+        "Only {only} has a key to deploy. Give one to {name}? Root there can then deploy to all servers."
+    );
+    if unattended || shared.output == Format::Json || !is_accepted(&question) {
+        shared.tell(|| advice(only, name, &server.host));
+        return Ok(());
+    }
+    replace_key(mesh, server, Rights::all()).await?;
+    shared.tell(|| format!("{name} can deploy, too"));
+    shared
+        .laptop
+        .as_ref()
+        .map_or(Ok(()), |laptop| laptop.note(|project| project.put_at(1, server.login.clone())))
+}

@@ -1,0 +1,115 @@
+//! Archives of this version of baton, for servers on which the running program cannot run.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use baton_api::http_client;
+use baton_files::access::{self, Access};
+use baton_files::saved;
+use baton_node::VERSION;
+use baton_source::checksum::Checksum;
+
+use super::given::BYTES_MAX;
+use super::program::Processor;
+use super::{Package, archive};
+use crate::output::tell_line;
+
+/// File with the checksums of a release, and its largest size.
+const CHECKSUMS: &str = "SHA256SUMS";
+const CHECKSUMS_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Archive for each processor. It is looked for when the first server needs it.
+#[derive(Default)]
+pub struct Published {
+    x86_64: OnceLock<Result<Package, String>>,
+    arm64: OnceLock<Result<Package, String>>,
+}
+
+impl Published {
+    /// Returns the archive beside this program, or else the one at the address of its releases. Blocks.
+    pub fn package(&self, processor: Processor) -> &Result<Package, String> {
+        let found = match processor {
+            Processor::X86_64 => &self.x86_64,
+            Processor::Arm64 => &self.arm64,
+        };
+        tokio::task::block_in_place(|| {
+            found.get_or_init(|| find(&archive::name(VERSION, processor)))
+        })
+    }
+}
+
+fn find(name: &str) -> Result<Package, String> {
+    let beside = own_path().map(|it| it.with_file_name(name)).filter(|it| it.exists());
+    // The workflow that publishes a release builds its address into the program.
+    let address = std::env::var("BATON_RELEASES").ok().filter(|it| !it.is_empty());
+    let package = match (beside, address.as_deref().or(option_env!("BATON_RELEASES"))) {
+        (Some(path), _) => Package::read(&path).map_err(|it| it.message)?,
+        (None, Some(address)) => download(address.trim().trim_end_matches('/'), name)?,
+        (None, None) => {
+            return Err("no baton for this server lies beside this program, and BATON_RELEASES names no address to download it from".to_owned());
+        }
+    };
+    match package.version == VERSION {
+        true => Ok(package),
+        false => Err(format!("{name} contains baton {}", package.version)),
+    }
+}
+
+/// Returns the file of this program. Linux tells it only through `/proc`.
+fn own_path() -> Option<PathBuf> {
+    let as_called = || {
+        let called = PathBuf::from(std::env::args_os().next()?);
+        if called.components().count() > 1 {
+            return Some(called);
+        }
+        std::env::split_paths(&std::env::var_os("PATH")?)
+            .map(|it| it.join(&called))
+            .find(|it| it.is_file())
+    };
+    std::env::current_exe().ok().or_else(as_called)?.canonicalize().ok()
+}
+
+fn download(address: &str, name: &str) -> Result<Package, String> {
+    tell_line(&format!("downloading {name}"));
+    let directory =
+        access::temporary_directory(std::env::temp_dir(), "baton-").map_err(|it| it.to_string())?;
+    for (name, bytes_max) in [(CHECKSUMS, CHECKSUMS_BYTES_MAX), (name, BYTES_MAX)] {
+        let file =
+            Access::Private.file(directory.path().join(name)).map_err(|it| it.to_string())?;
+        let url = format!("{address}/download/v{VERSION}/{name}");
+        tokio::runtime::Handle::current()
+            .block_on(http_client::download(&url, file, bytes_max))
+            .map_err(|why| format!("{name} of baton {VERSION} cannot be downloaded: {why}"))?;
+    }
+    let path = directory.path().join(name);
+    match listed(&path).map_err(|it| it.to_string())? {
+        Some(_) => Package::read(&path).map_err(|it| it.message),
+        None => Err(format!("the {CHECKSUMS} of the release has no line for {name}")),
+    }
+}
+
+/// Refuses a file for which the list of checksums beside it has another one.
+pub fn check_if_listed(path: &Path) -> io::Result<()> {
+    match listed(path)? {
+        Some(expected) if expected != Checksum::of(path)? => Err(io::Error::other(format!(
+            "this file does not have the checksum that {CHECKSUMS} states"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn listed(path: &Path) -> io::Result<Option<Checksum>> {
+    let list = path.with_file_name(CHECKSUMS);
+    if !list.exists() {
+        return Ok(None);
+    }
+    let unreadable = |why: String| io::Error::other(format!("{CHECKSUMS}: {why}"));
+    let text = saved::read(&list, CHECKSUMS_BYTES_MAX).map_err(|it| unreadable(it.to_string()))?;
+    let is_meant = |name: &str| {
+        Path::new(name.trim().trim_start_matches('*').trim_start_matches("./")).as_os_str()
+            == path.file_name().unwrap_or_default()
+    };
+    let line = text.lines().filter_map(|it| it.split_once(' ')).find(|(_, name)| is_meant(name));
+    line.map(|(checksum, _)| checksum.parse().map_err(unreadable)).transpose()
+}

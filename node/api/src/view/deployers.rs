@@ -1,0 +1,24 @@
+//! Servers from which a person can deploy.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Servers by whether they have a valid key that signs releases.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Deployers {
+    /// Servers that have such a key.
+    pub with_key: BTreeSet<String>,
+    /// Servers that have none, except witnesses.
+    pub without_key: BTreeSet<String>,
+    /// Servers that have not told, except witnesses.
+    pub unknown: BTreeSet<String>,
+}
+
+impl Deployers {
+    /// Returns the server without which nobody can deploy, if that is certain.
+    pub fn only(&self) -> Option<&String> {
+        self.with_key.first().filter(|_| self.with_key.len() == 1 && self.unknown.is_empty())
+    }
+}

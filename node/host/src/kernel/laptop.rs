@@ -1,0 +1,59 @@
+//! Calls of a machine that is no server. `linux.rs` describes each one.
+//!
+//! A laptop packs releases in a temporary store, which works without holes and shared blocks, and need not outlast a power cut.
+//! Only a daemon makes the other calls, and the command line starts none here.
+#![allow(missing_docs)]
+
+use std::ffi::CStr;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::Path;
+
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal};
+use rustix::time::ClockId;
+use socket2::Socket;
+
+use super::Instruction;
+
+pub const CAN_SERVE: bool = false;
+
+pub const SINCE_BOOT: ClockId = ClockId::Monotonic;
+
+pub fn sync_file_system(file: &File) -> io::Result<()> {
+    file.sync_all()
+}
+
+pub fn await_writeback(_: &File, _: Range<u64>) -> io::Result<()> {
+    Ok(()) // none was started
+}
+
+pub fn lease(_: &File) -> bool {
+    false
+}
+
+macro_rules! unsupported {
+    ($($name:ident($($argument:ty),*) -> $result:ty;)*) => {$(
+        pub fn $name($(_: $argument),*) -> $result {
+            Err(Errno::NOSYS)?
+        }
+    )*};
+}
+
+unsupported! {
+    start_writeback(&File, Range<u64>) -> io::Result<()>;
+    punch_hole(&File, Range<u64>) -> io::Result<()>;
+    share_blocks(&File, &File) -> io::Result<()>;
+    open_entry(&Path) -> io::Result<File>;
+    mount_id(&File) -> io::Result<u64>;
+    make_pipe(&Path) -> rustix::io::Result<()>;
+    resize_pipe(impl AsFd, usize) -> io::Result<()>;
+    open_process(Pid) -> rustix::io::Result<OwnedFd>;
+    signal_process(impl AsFd, Signal) -> io::Result<()>;
+    adopt_orphans() -> io::Result<()>;
+    name_process(&CStr) -> io::Result<()>;
+    open_diagnostics() -> io::Result<OwnedFd>;
+    watch_packets(&[Instruction]) -> io::Result<Socket>;
+}

@@ -1,0 +1,137 @@
+//! Calls of Linux.
+
+use std::ffi::CStr;
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
+use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, FallocateFlags, Mode, OFlags, StatxFlags, statx};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
+use rustix::process::{Pid, PidfdFlags, Signal};
+use rustix::time::ClockId;
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+
+use super::Instruction;
+
+/// Whether this program can be the daemon of a server.
+pub const CAN_SERVE: bool = true;
+
+/// Monotonic clock that counts sleep.
+pub const SINCE_BOOT: ClockId = ClockId::Boottime;
+
+/// Makes everything durable in the file system that holds a file.
+pub fn sync_file_system(file: &File) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(file)?)
+}
+
+/// Starts to write a range to the disk.
+pub fn start_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
+    sync_range(file, range, libc::SYNC_FILE_RANGE_WRITE)
+}
+
+/// Waits until the disk has taken a range. This makes nothing durable. An error must not be dropped: the kernel reports a failed write
+/// only once, so the sync at the end would succeed.
+pub fn await_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
+    match sync_range(file, range, libc::SYNC_FILE_RANGE_WAIT_BEFORE) {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
+        result => result,
+    }
+}
+
+/// Starts or awaits the writeback of a range.
+fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result<()> {
+    let [start, len] = [range.start, range.end - range.start].map(u64::cast_signed);
+    // SAFETY: the descriptor is open as long as `file` is borrowed, and no memory is passed.
+    #[allow(unsafe_code)] // rustix has no sync_file_range
+    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), start, len, flags) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Frees the blocks of a range, which then reads as zeros.
+pub fn punch_hole(file: &File, range: Range<u64>) -> io::Result<()> {
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    Ok(rustix::fs::fallocate(file, flags, range.start, range.end - range.start)?)
+}
+
+/// Lets `to` share the blocks of `from`.
+pub fn share_blocks(from: &File, to: &File) -> io::Result<()> {
+    Ok(rustix::fs::ioctl_ficlone(to, from)?)
+}
+
+/// Opens an entry of any kind, also a link, without access to its content.
+pub fn open_entry(path: &Path) -> io::Result<File> {
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
+}
+
+/// Returns the number of the mount on which an open file lies.
+pub fn mount_id(file: &File) -> io::Result<u64> {
+    let known = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID).ok();
+    if let Some(known) = known.filter(|it| it.stx_mask & StatxFlags::MNT_ID.bits() != 0) {
+        return Ok(known.stx_mnt_id);
+    }
+    // Before Linux 5.8, only this slower way tells it.
+    let facts = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
+    let id = facts.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
+    id.ok_or_else(|| io::Error::other("the kernel does not name the mount of a file"))
+}
+
+/// Returns whether nobody else has a file open or waits to open it. Until the file is closed here, the kernel then lets others wait.
+#[allow(unsafe_code)] // rustix has no leases
+pub fn lease(file: &File) -> bool {
+    /// Command that libc lacks for some systems (fcntl(2)).
+    const F_SETSIG: libc::c_int = 10;
+    let descriptor = file.as_raw_fd();
+    // SAFETY: the descriptor is open as long as `file` is borrowed, and no memory is passed.
+    unsafe {
+        // The kernel announces a process that waits with SIGIO, which would end the daemon. SIGURG is ignored.
+        libc::fcntl(descriptor, F_SETSIG, libc::SIGURG) == 0
+            && libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_WRLCK) == 0
+    }
+}
+
+/// Makes a named pipe for this user alone.
+pub fn make_pipe(path: &Path) -> rustix::io::Result<()> {
+    rustix::fs::mkfifoat(CWD, path, Mode::RUSR | Mode::WUSR)
+}
+
+/// Sets the capacity of a pipe.
+pub fn resize_pipe(pipe: impl AsFd, bytes: usize) -> io::Result<()> {
+    Ok(rustix::pipe::fcntl_setpipe_size(pipe, bytes).map(drop)?)
+}
+
+/// Returns a handle that stands for a process, also after its id is used again.
+pub fn open_process(pid: Pid) -> rustix::io::Result<OwnedFd> {
+    rustix::process::pidfd_open(pid, PidfdFlags::empty())
+}
+
+/// Sends a signal to the process of a handle.
+pub fn signal_process(handle: impl AsFd, signal: Signal) -> io::Result<()> {
+    Ok(rustix::process::pidfd_send_signal(handle, signal)?)
+}
+
+/// Makes this process the parent of all orphans among its descendants.
+pub fn adopt_orphans() -> io::Result<()> {
+    Ok(rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?)
+}
+
+/// Sets the name that lists of processes show.
+pub fn name_process(name: &CStr) -> io::Result<()> {
+    Ok(rustix::thread::set_name(name)?)
+}
+
+/// Opens a socket on which the kernel answers questions about other sockets (sock_diag(7)).
+pub fn open_diagnostics() -> io::Result<OwnedFd> {
+    let protocol = Some(netlink::SOCK_DIAG);
+    Ok(socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, protocol)?)
+}
+
+/// Opens a socket that gets a copy of each packet which a filter accepts. This needs the capability `CAP_NET_RAW`.
+pub fn watch_packets(filter: &[Instruction]) -> io::Result<Socket> {
+    let all = Protocol::from(i32::from(u16::try_from(libc::ETH_P_ALL).unwrap_or_default().to_be()));
+    let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(all))?;
+    let steps = filter.iter().map(|&(code, yes, no, value)| SockFilter::new(code, yes, no, value));
+    socket.attach_filter(&Vec::from_iter(steps)).map(|()| socket)
+}

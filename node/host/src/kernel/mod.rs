@@ -1,0 +1,42 @@
+//! System calls that differ between Linux and macOS. All other code is the same for both.
+//!
+//! The feature `laptop-only` builds the program of macOS for Linux, where the tests can run it.
+
+#[cfg_attr(all(target_os = "linux", not(feature = "laptop-only")), path = "linux.rs")]
+#[cfg_attr(any(not(target_os = "linux"), feature = "laptop-only"), path = "laptop.rs")]
+mod system;
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd as _};
+use std::time::Duration;
+
+use rustix::event::{FdSetElement, Timespec, fd_set_insert, fd_set_num_elements, select};
+pub use system::*;
+
+/// Instruction in classic BPF: its code, the jumps if true and if false, and its value.
+pub type Instruction = (u16, u8, u8, u32);
+
+/// Waits until a terminal has input; `false` if the time has passed. On macOS, poll(2) does not work for devices.
+#[allow(unsafe_code)] // select(2) takes raw descriptors
+pub fn awaits_input(terminal: impl AsFd, within: Option<Duration>) -> io::Result<bool> {
+    let descriptor = terminal.as_fd().as_raw_fd();
+    let within = within.and_then(|it| Timespec::try_from(it).ok());
+    let ready = rustix::io::retry_on_intr(|| {
+        let mut set = vec![FdSetElement::default(); fd_set_num_elements(1, descriptor + 1)];
+        fd_set_insert(&mut set, descriptor);
+        // SAFETY: the only descriptor in the set is open as long as `terminal` lives.
+        unsafe { select(descriptor + 1, Some(&mut set), None, None, within.as_ref()) }
+    });
+    Ok(ready? > 0)
+}
+
+/// Returns whether this process was started with SIGHUP ignored, as by `nohup`.
+#[allow(unsafe_code)] // rustix has no sigaction
+pub fn ignores_hangup() -> bool {
+    // SAFETY: zeros are a valid `sigaction`. Without a new action, the call only fills in the present one.
+    unsafe {
+        let mut present: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut present) == 0
+            && present.sa_sigaction == libc::SIG_IGN
+    }
+}

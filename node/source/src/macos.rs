@@ -1,0 +1,84 @@
+//! Files that work on a Mac, and not on a server.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use baton_files::parallel;
+use icu_normalizer::ComposingNormalizerBorrowed;
+
+use crate::contents::{Contents, named};
+
+/// Endings of libraries, which need not be executable.
+const LIBRARIES: [&str; 4] = ["node", "so", "dylib", "bundle"];
+
+/// Directory in which a package of npm has its library for each system.
+const FOR_ALL_SYSTEMS: &str = "prebuilds";
+
+/// Returns the warnings about a directory that is to be uploaded.
+pub fn warnings(directory: &Path) -> Vec<String> {
+    let mut files = Contents::of(directory).files;
+    let program = |it: &PathBuf| {
+        let is_foreign =
+            it.iter().all(|it| it != FOR_ALL_SYSTEMS) && is_mach_o(&directory.join(it));
+        Ok::<_, ()>(is_foreign.then(|| it.clone()))
+    };
+    let programs =
+        Vec::from_iter(parallel::map_items(&files, program).into_iter().flatten().flatten());
+    let programs = (!programs.is_empty()).then(|| {
+        format!(
+            "these programs are for macOS, and do not run on the servers: {}. Let git ignore them, and let a [build] in baton.toml make \
+             them on a server: baton new",
+            named(&programs)
+        )
+    });
+    files.retain(|it| !ComposingNormalizerBorrowed::new_nfc().is_normalized(&it.to_string_lossy()));
+    let names = (!files.is_empty()).then(|| {
+        format!(
+            "these names are in decomposed Unicode, as macOS writes them: {}. A server does not find them under the name that a person \
+             types. To rename them: convmv -r -f utf8 -t utf8 --nfc --notest .",
+            named(&files)
+        )
+    });
+    programs.into_iter().chain(names).collect()
+}
+
+/// Recognizes a program for one processor (`mach-o/loader.h`), or for several (`mach-o/fat.h`).
+fn is_mach_o(path: &Path) -> bool {
+    let may_be = path.extension().is_some_and(|ending| LIBRARIES.iter().any(|it| ending == *it))
+        || path.metadata().is_ok_and(|it| it.mode() & 0o100 != 0);
+    let mut start = [0; 8];
+    // A class of Java begins like a program for several processors. In place of their number, it has a version from 45 on.
+    may_be
+        && File::open(path).and_then(|mut it| it.read_exact(&mut start)).is_ok()
+        && matches!(
+            start,
+            [0xce | 0xcf, 0xfa, 0xed, 0xfe, ..] | [0xca, 0xfe, 0xba, 0xbe | 0xbf, 0, 0, 0, 1..45]
+        )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn programs_and_names_that_work_only_on_a_mac_are_named() {
+        let directory = tempfile::tempdir().unwrap();
+        let write =
+            |path: &str, bytes: &[u8]| fs::write(directory.path().join(path), bytes).unwrap();
+        fs::create_dir(directory.path().join("prebuilds")).unwrap();
+        write("prebuilds/darwin.node", b"\xcf\xfa\xed\xfe\x0c\0\0\x01");
+        write("java.bundle", b"\xca\xfe\xba\xbe\0\0\0\x3d");
+        write("größe.so", b"\x7fELF\x02\x01\x01\0");
+        assert_eq!(warnings(directory.path()), [""; 0]);
+        write("sharp.node", b"\xcf\xfa\xed\xfe\x0c\0\0\x01");
+        write("universal.so", b"\xca\xfe\xba\xbe\0\0\0\x02");
+        write("cafe\u{301}.png", b"");
+        let [programs, names] = warnings(directory.path()).try_into().unwrap();
+        assert!(programs.contains("sharp.node") && programs.contains("universal.so"), "{programs}");
+        assert!(names.contains("cafe\u{301}.png"), "{names}");
+    }
+}
