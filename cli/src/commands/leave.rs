@@ -5,7 +5,7 @@ use std::time::Duration;
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::ByPerson;
-use baton_node::admission::token;
+use baton_node::admission::{credential, token};
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::level::Level;
 use serde_json::json;
@@ -81,6 +81,10 @@ pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> Outcome {
         Ok(data) if !data.places.is_empty() => left_on(&server, data).unwrap_or_default(),
         _ => ". It has not said whether it holds data of users: look at its paths of persist before you delete the machine".to_owned(),
     };
+    let key = credential::signer_here(&shared.caller()).ok().flatten().map(|it| {
+        format!("\nIts key {} is still valid. If others may get its disk, read: baton key remove --help", it.credential().key)
+    });
+    let rest = rest + &key.unwrap_or_default();
     let places = data.map(|it| it.places).unwrap_or_default();
     done(
         shared.output,

@@ -41,10 +41,8 @@ impl Laptop {
                     "no servers of the mesh {name} are known for this directory. To name them: baton --mesh {name} connect USER@SERVER"
                 )));
             }
-            if let Some(name) = found.as_ref().and_then(|(_, it)| it.name.as_ref())
-                && !projects::meshes()?.is_empty()
-            {
-                tell_line(&format!("in the mesh {name}:"));
+            if shared.remote.is_empty() && !shared.names_node() {
+                name_mesh(shared, found.as_ref().map(|(_, it)| it))?;
             }
             return Ok(found.map(|(directory, project)| Self {
                 project,
@@ -142,4 +140,24 @@ impl Laptop {
         };
         self.project.known_login(server).unwrap_or_else(like_first)
     }
+}
+
+/// Says which mesh a command works on, if its project has several.
+fn name_mesh(shared: &Shared, chosen: Option<&Project>) -> Result<(), Failed> {
+    let Some(last) = projects::meshes()?.pop() else { return Ok(()) };
+    match (chosen.map(|it| &it.name), &shared.mesh) {
+        (None, _) => {
+            return Err(Failed::refused(format!(
+                "name a mesh of this project, such as: baton --mesh {last} …"
+            )));
+        }
+        // A server does not know of that option, and its advice would lead to the first mesh.
+        (_, Some(name)) => tell_line(&format!(
+            "in the mesh {name}: add --mesh {name} to any command that baton advises"
+        )),
+        (Some(name), None) => {
+            name.iter().for_each(|name| tell_line(&format!("in the mesh {name}:")))
+        }
+    }
+    Ok(())
 }

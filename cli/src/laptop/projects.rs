@@ -175,7 +175,9 @@ pub fn change(
         Access::Private.directory(parent).and_then(|()| File::open(parent)).map_err(failed)?;
     lock.lock().map_err(failed)?;
     let mut projects = read(&path)?;
-    let mut project = projects.remove(directory).unwrap_or_default();
+    let mut project = projects
+        .remove(directory)
+        .unwrap_or_else(|| Project { name: mesh.cloned(), ..Project::default() });
     let chosen = project.chosen(mesh);
     let others = std::mem::take(&mut chosen.others);
     edit(chosen);

@@ -39,23 +39,23 @@ pub fn appoint_signer(
     store_signer(data_dir, &signer).map(|()| signer)
 }
 
-/// Writes the signer of this server. The previous key stays in `signing.old`.
+/// Writes the signer of this server. Earlier keys stay in `signing.old`, one below the other, because they may exist nowhere else.
 ///
 /// # Errors
-/// [`KeyError::Exists`] if that file exists already, because its key may exist nowhere else.
+/// One of the two files cannot be read or written.
 pub fn store_signer(data_dir: &Path, signer: &Signer) -> Result<(), KeyError> {
     let (path, text) = (data_dir.join(SIGNER_FILE), format!("{}\n", signer.to_secret_text()));
-    let old = path.with_extension("old");
-    if path.exists() && old.exists() {
-        return Err(KeyError::Exists(old));
+    if let Some((previous, _)) = read(&path)? {
+        let old = path.with_extension("old");
+        let earlier = match std::fs::read_to_string(&old) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(KeyError::Io { path: old, verb: "read", error });
+            }
+            earlier => earlier.unwrap_or_default(),
+        };
+        put(data_dir, &old, &(earlier + &previous), Place::Over)?;
     }
-    match std::fs::rename(&path, old) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(KeyError::Io { path, verb: "written", error });
-        }
-        _ => {}
-    }
-    put(data_dir, &path, &text, Place::New)
+    put(data_dir, &path, &text, Place::Over)
 }
 
 #[cfg(test)]
@@ -79,13 +79,11 @@ mod tests {
     fn a_new_signer_replaces_the_old_one_and_destroys_no_key() {
         let (dir, root) = (tempdir().unwrap(), SecretKey::from_seed([1; 32]));
         let appoint = |name: &str| appoint_signer(dir.path(), &root, name.parse().unwrap());
-        appoint("first").unwrap();
-        appoint("second").unwrap();
+        let [first, second, _] =
+            ["first", "second", "third"].map(|it| appoint(it).unwrap().to_secret_text());
         let old = std::fs::read_to_string(dir.path().join("signing.old")).unwrap();
-        assert_eq!(old.parse::<Signer>().unwrap().credential().name.as_str(), "first");
-        let second = || load_signer(dir.path(), MeshId(root.public())).unwrap().unwrap();
-        assert_eq!(second().credential().name.as_str(), "second");
-        assert!(matches!(appoint("third"), Err(KeyError::Exists(_))));
-        assert_eq!(second().credential().name.as_str(), "second");
+        assert_eq!(old, format!("{first}\n{second}\n"));
+        let present = load_signer(dir.path(), MeshId(root.public())).unwrap().unwrap();
+        assert_eq!(present.credential().name.as_str(), "third");
     }
 }

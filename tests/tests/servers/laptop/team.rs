@@ -52,7 +52,7 @@ fn a_project_follows_two_meshes_of_servers_with_one_host_name_and_noisy_logins()
 fn two_commands_replace_a_lost_founder_and_only_an_answer_gives_a_key() {
     let Some(lab) = Lab::start([LAPTOP, "web1", "web2", "web3", "web4", "lb1"]) else { return };
     lab.set_up_laptop(&debian_package());
-    let founded = typed(&lab, "baton init acme --with dev@web1 --witness dev@lb1", 0);
+    let founded = typed(&lab, "baton --mesh acme init acme --with dev@web1 --witness dev@lb1", 0);
     let key = founded.lines().find(|it| it.matches('-').count() == 13).unwrap();
     typed(&lab, "baton group create web --servers web1 --port 8000", 0);
     let advice = ["only web1 has a key to deploy", "baton key new web2"];
