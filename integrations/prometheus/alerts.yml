@@ -1,4 +1,4 @@
-# Alerts for baton. They expect a job named baton: see docs/guide/monitoring.md.
+# Alerts for baton. They expect a job named baton: see docs/reference/monitoring.md.
 groups:
   - name: baton
     rules:

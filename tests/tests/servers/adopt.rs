@@ -1,4 +1,4 @@
-//! Services under systemd are adopted, updated and given back, by the commands of docs/guide/adopt.md.
+//! Services under systemd are adopted, updated and given back, by the commands of docs/reference/adopt.md.
 
 use std::path::Path;
 use std::time::Instant;
@@ -9,7 +9,7 @@ use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
 use baton_tests::package::debian_package;
 
-const GUIDE: &str = include_str!("../../../docs/guide/adopt.md");
+const GUIDE: &str = include_str!("../../../docs/reference/adopt.md");
 
 /// Third-party runtime of a service, and the service itself. It answers with its version and what its unit gives it, and
 /// keeps each order.

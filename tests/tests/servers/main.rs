@@ -27,4 +27,4 @@ mod stories;
 mod strategy_guides;
 mod systems;
 
-const TROUBLESHOOTING: &str = include_str!("../../../docs/guide/troubleshooting.md");
+const TROUBLESHOOTING: &str = include_str!("../../../docs/reference/troubleshooting.md");

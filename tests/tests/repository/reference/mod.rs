@@ -88,7 +88,7 @@ fn the_page_of_metrics_is_current() {
     let rows = metrics::describe().unwrap().into_iter().map(|it| {
         [format!("`baton_{}`", it.name), it.kind.to_owned(), it.labels.join(", "), it.help]
     });
-    let head = "Each daemon serves these at `/metrics`: see [monitoring](../guide/monitoring.md). All have the label `mesh`. A value that a server does not know is left out.";
+    let head = "Each daemon serves these at `/metrics`: see [monitoring](monitoring.md). All have the label `mesh`. A value that a server does not know is left out.";
     compare_page(
         "metrics.md",
         "Metrics",

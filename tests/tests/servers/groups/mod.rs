@@ -10,8 +10,8 @@ mod prepared;
 use baton_tests::lab::{Lab, Server, System};
 use baton_tests::package::debian_package;
 
-const GROUPS: &str = include_str!("../../../../docs/guide/groups.md");
-const ENV: &str = include_str!("../../../../docs/guide/env.md");
+const GROUPS: &str = include_str!("../../../../docs/reference/groups.md");
+const ENV: &str = include_str!("../../../../docs/reference/env.md");
 
 const RELEASE: &str = r#"
 service = "shop"
