@@ -8,7 +8,7 @@
 #   BATON_RELEASES      address of the releases, for example of a mirror
 set -eu
 
-: "${BATON_RELEASES:=https://git.example.org/your-organization/baton/releases}"
+: "${BATON_RELEASES:=}"
 
 fail() {
   echo "install.sh: $1" >&2
@@ -33,6 +33,7 @@ main() {
       ;;
     *) fail "baton runs only on Linux and macOS. On Windows, use WSL" ;;
   esac
+  [ -n "$BATON_RELEASES" ] || fail "this copy is not from a release. Set BATON_RELEASES to the address of the releases"
   case ${1:-latest} in
     latest) address=${BATON_RELEASES%/}/latest/download ;;
     [0-9]* | v[0-9]*) address=${BATON_RELEASES%/}/download/v${1#v} ;;

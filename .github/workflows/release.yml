@@ -54,8 +54,8 @@ jobs:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           persist-credentials: false
-      - name: Check the tag and the address, and write the notes
-        run: packaging/release-notes "$GITHUB_REF_NAME" "$RELEASES" >"$RUNNER_TEMP/notes.md"
+      - name: Check the tag, and write the notes
+        run: packaging/release-notes "$GITHUB_REF_NAME" >"$RUNNER_TEMP/notes.md"
       - run: BATON_RELEASES=$RELEASES ./package
       - name: Build the manual
         run: |

@@ -21,7 +21,7 @@ def evaluate(text, contexts):
 
 def run(path, output, summary, given):
     action = yaml.safe_load(Path(path).read_text())
-    contexts = {"github.sha": os.environ["GITHUB_SHA"]}
+    contexts = {"github.sha": os.environ["GITHUB_SHA"], "github.action_repository": ""}
     unknown = given.keys() - action["inputs"].keys()
     if unknown:
         sys.exit(f"the action has no inputs {unknown}")

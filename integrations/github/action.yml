@@ -69,7 +69,9 @@ runs:
         BATON_WAIT: ${{ inputs.wait }}
         BATON_PROGRAM: ${{ inputs.program }}
         BATON_SHA256: ${{ inputs.sha256 }}
+        ACTION_REPOSITORY: ${{ github.action_repository }}
       run: |
+        export BATON_RELEASES="${BATON_RELEASES:-${ACTION_REPOSITORY:+$GITHUB_SERVER_URL/$ACTION_REPOSITORY/releases}}"
         export BATON_OUTPUT="$GITHUB_OUTPUT" BATON_SUMMARY="$GITHUB_STEP_SUMMARY"
         # The log contains the last lines of a failed service. The runner must not take them for its own commands.
         token=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')

@@ -13,7 +13,7 @@
 #   BATON_WAIT       false: exit as soon as the rollout has started
 #   BATON_PROGRAM    version of baton to download, such as 0.5.0, or path or URL of the program, if it is not installed
 #   BATON_SHA256     SHA-256 checksum of that program, or of the .tar.gz of that version [default: as the release lists it]
-#   BATON_RELEASES   address of baton's releases, for example of a mirror
+#   BATON_RELEASES   address of baton's releases, from which a version is downloaded
 #   BATON_OUTPUT     file to which the result is appended, as lines of the form NAME=VALUE
 #   BATON_SUMMARY    file to which a summary in Markdown is appended
 #
@@ -24,7 +24,7 @@ newline='
 '
 : "${BATON_REMOTE:=}" "${BATON_KEY:=}" "${BATON_GROUP:=}" "${BATON_DIRECTORY:=}" "${BATON_SERVICE:=}" "${BATON_TIMEOUT:=}"
 : "${BATON_WAIT:=true}" "${BATON_PROGRAM:=}" "${BATON_SHA256:=}" "${BATON_OUTPUT:=/dev/null}" "${BATON_SUMMARY:=/dev/null}"
-: "${BATON_RELEASES:=https://git.example.org/your-organization/baton/releases}"
+: "${BATON_RELEASES:=}"
 # Names of the commit in GitHub Actions, GitLab, CircleCI and Jenkins.
 : "${BATON_VERSION:=${GITHUB_SHA:-${CI_COMMIT_SHA:-${CIRCLE_SHA1:-${GIT_COMMIT:-}}}}}"
 # A line end in these values would add lines of its own to the output file.
@@ -106,6 +106,7 @@ verify() {
 
 # Usage: download_release VERSION
 download_release() {
+  [ -n "$BATON_RELEASES" ] || refuse "To download baton $1, set the variable BATON_RELEASES to the address of its releases. Or name a path or URL in program."
   address=${BATON_RELEASES%/}/download/v$1
   archive=baton-$1-linux-$(uname -m).tar.gz
   download "$address/$archive" "$work/archive" || refuse "$address/$archive could not be downloaded. Check the version in program."

@@ -103,7 +103,7 @@ attributes:
 extends_documentation_fragment:
   - baton.mesh.baton
 notes:
-  - Run the module on one server that may give orders, such as the one that founded the mesh.
+  - Run the module on one server that may manage the group, such as the one that founded the mesh.
 """
 
 EXAMPLES = r"""

@@ -54,7 +54,7 @@ attributes:
 extends_documentation_fragment:
   - baton.mesh.baton
 notes:
-  - Run the module on one server that may give orders, such as the one that founded the mesh.
+  - Run the module on one server that may manage the group, such as the one that founded the mesh.
 seealso:
   - module: baton.mesh.release
   - module: baton.mesh.group

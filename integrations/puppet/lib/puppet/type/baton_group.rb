@@ -6,7 +6,7 @@ Puppet::Type.newtype(:baton_group) do
   desc <<~DOC
     @summary Definition and rollout policy of a group, as `baton group create` and `baton group set` change them.
 
-    Declare it on one server that may give orders. Properties that you leave out keep their values.
+    Declare it on one server that may manage the group. Properties that you leave out keep their values.
   DOC
 
   newparam(:name, namevar: true) do

@@ -6,7 +6,7 @@ Puppet::Type.newtype(:baton_release) do
   desc <<~DOC
     @summary Release that a group runs, as `baton deploy` installs it.
 
-    Declare it on one server that may give orders. The resource waits for the end of the rollout, and fails if the rollout fails.
+    Declare it on one server that may manage the group. The resource waits for the end of the rollout, and fails if the rollout fails.
   DOC
 
   newparam(:group, namevar: true) do
