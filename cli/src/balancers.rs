@@ -115,7 +115,7 @@ async fn set_up(shared: &Shared, group: &GroupName, server: &NodeName) -> Result
         match shared.client().set_up_balancer(&group, &server).await {
             Ok(BalancerSetup::Done { words }) => return Ok(words),
             Ok(BalancerSetup::Failed { why })
-                if why.starts_with(NOT_NAMED) && began.elapsed() < SILENT_AT_MOST => {}
+                if why.contains(NOT_NAMED) && began.elapsed() < SILENT_AT_MOST => {}
             Ok(BalancerSetup::Failed { why }) => return Err(failed(why)),
             Ok(BalancerSetup::Working) => heard = Instant::now(),
             Err(error) if heard.elapsed() >= SILENT_AT_MOST => return Err(failed(error.message)),

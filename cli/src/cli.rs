@@ -79,7 +79,7 @@ enum Command {
     Group(group::Command),
     #[command(alias = "nodes")]
     Server(server::Arguments),
-    /// Make, list or remove keys that sign releases and orders.
+    /// Make, list or remove keys with which CI systems and servers deploy.
     #[command(subcommand, alias = "credential")]
     Key(key::Command),
     Token(token::Arguments),
@@ -111,7 +111,7 @@ enum Command {
     New(new::Arguments),
     Adopt(adopt::Arguments),
     Unadopt(adopt::UnadoptArguments),
-    /// Explain node.toml and baton.toml, or reload node.toml.
+    /// Explain node.toml and baton.toml, or change the node.toml of a server.
     #[command(subcommand)]
     Config(config::Command),
     #[command(alias = "node")]
@@ -167,7 +167,10 @@ enum Command {
 
 /// Parses the command line, and runs the command.
 pub fn run() -> ExitCode {
-    let matches = help::with_headings(Cli::command()).get_matches();
+    if let Some(shown) = help::show_all(Cli::command) {
+        return shown.map_or_else(report, Into::into);
+    }
+    let matches = help::with_first_screen(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -318,7 +321,7 @@ mod tests {
 
     #[test]
     fn the_command_line_is_sound() {
-        help::with_headings(Cli::command()).debug_assert();
+        help::with_first_screen(Cli::command()).debug_assert();
     }
 
     #[test]

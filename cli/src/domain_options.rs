@@ -133,7 +133,9 @@ impl DomainOptions {
         };
         // The mesh would refuse this, but only after the servers have been changed.
         if status.level.as_ref().is_none_or(|it| Level(it.mesh) < Level::FIFTH) {
-            return Err(Failed::refused("--domain needs level 5 of the mesh: baton level raise"));
+            return Err(Failed::refused(
+                "--domain needs the features of baton 0.5 (level 5). Once all servers have that version: baton level raise",
+            ));
         }
         let mut names = Vec::from_iter(new.iter().map(NodeName::to_string));
         let unnamed = view

@@ -1,8 +1,37 @@
-//! Text of `baton --help`. clap has no headings for commands, so this lists them itself.
+//! Texts of `baton --help` and `baton help --all`. clap has no headings for commands, so this lists them itself.
 
 use std::fmt::Write as _;
 
+use baton_api::exit::{Exit, Failed, Outcome};
 use clap::Command;
+
+/// Commands of the first screen, which has 24 lines of 80 characters.
+const FIRST: [(&str, &[(&str, &str)]); 2] = [
+    (
+        "Every day",
+        &[
+            ("deploy", "Build this project, and roll it out"),
+            ("rollback", "Return to the previous release"),
+            ("status", "Show what runs where, and whether all is well"),
+            ("logs", "Show or follow the service's output"),
+            ("env", "Set variables and secrets"),
+            ("run", "Run a command with the service's files and secrets"),
+            ("rollout", "Show, pause or approve a deployment"),
+            ("doctor", "Find the cause of a problem"),
+        ],
+    ),
+    (
+        "Setup",
+        &[
+            ("init", "Install baton on your servers"),
+            ("connect", "Use servers that have baton already"),
+            ("new", "Write the baton.toml of this project"),
+            ("group", "Say which servers run a service, and how"),
+            ("adopt", "Take over a service that runs already"),
+            ("server", "List, add, replace or remove servers"),
+        ],
+    ),
+];
 
 /// Headings, each with its commands. The daily ones come first.
 pub const HEADINGS: [(&str, &str); 6] = [
@@ -14,19 +43,51 @@ pub const HEADINGS: [(&str, &str); 6] = [
     ("Shell", "completions man"),
 ];
 
-/// Returns the command with a help that lists its subcommands under headings.
-pub fn with_headings(command: Command) -> Command {
+/// Answers `baton help --all`, if that was typed. The `help` of clap takes no option.
+pub fn show_all(command: impl FnOnce() -> Command) -> Option<Outcome> {
+    let words = Vec::from_iter(std::env::args_os().skip(1));
+    let [help, all] = words.as_slice() else { return None };
+    if !["help", "--help", "-h"].iter().any(|it| help == it)
+        || !["--all", "-a"].iter().any(|it| all == it)
+    {
+        return None;
+    }
+    let command = command();
+    let about = |name| Some((name, command.find_subcommand(name)?.get_about()?.to_string()));
+    let list = list(
+        &command,
+        12,
+        HEADINGS.map(|(heading, names)| (heading, names.split(' ').filter_map(about))),
+    );
     let style = *command.get_styles().get_header();
-    let mut list = String::new();
-    for (heading, names) in HEADINGS {
+    let mut command = command.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{style}Options:{style:#}\n{{options}}\n\nFor one command: baton COMMAND --help"
+    ));
+    Some(match command.print_long_help() {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(Failed::error(error)),
+        _ => Ok(Exit::Done),
+    })
+}
+
+/// Returns the command with a help that fits on one screen.
+pub fn with_first_screen(command: Command) -> Command {
+    let list = list(&command, 9, FIRST.map(|(heading, rows)| (heading, rows.iter().copied())));
+    let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+    command.help_template(format!(
+        "{about}\n\n{{usage-heading}} {{usage}}\n\n{list}For one command: baton COMMAND --help. For all commands: baton help --all"
+    ))
+}
+
+fn list<'a, const N: usize>(
+    command: &Command,
+    width: usize,
+    sections: [(&str, impl Iterator<Item = (&'a str, impl std::fmt::Display)>); N],
+) -> String {
+    let (style, mut list) = (command.get_styles().get_header(), String::new());
+    for (heading, rows) in sections {
         let _ = writeln!(list, "{style}{heading}:{style:#}");
-        for subcommand in names.split(' ').filter_map(|name| command.find_subcommand(name)) {
-            let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
-            let _ = writeln!(list, "  {:<12} {about}", subcommand.get_name());
-        }
+        rows.for_each(|(name, about)| _ = writeln!(list, "  {name:<width$} {about}"));
         list.push('\n');
     }
-    command.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{style}Options:{style:#}\n{{options}}\n\nFor one command: baton COMMAND --help"
-    ))
+    list
 }

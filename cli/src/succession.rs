@@ -66,7 +66,7 @@ pub async fn make_room(shared: &Shared, name: &NodeName) -> Result<Option<String
     let permit = client.permits().await?.into_iter().find(|permit| permit.node == name.as_str());
     if client.remove_node(&name, &ByPerson { person: person() }).await?.waits_for_quorum {
         let text = format!(
-            "{name} is cut off, but the mesh has no majority of its voters, and admits no new machine before it has one: baton recover"
+            "{name} is cut off, but the mesh has no majority of its voters, and no new machine can join before it has one: baton recover"
         );
         return Err(Failed { exit: Exit::NoQuorum, ..Failed::error(text) });
     }

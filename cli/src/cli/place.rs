@@ -104,15 +104,20 @@ impl Command {
             | Self::Web(_) => Divided(Needs::Node),
 
             Self::Guard(_) => NamedServer(Feed::Own),
-            Self::Join(_) | Self::Recover(_) | Self::Key(key::Command::Use) => {
-                NamedServer(Feed::Secret)
-            }
+            Self::Join(_)
+            | Self::Recover(_)
+            | Self::Config(config::Command::Set { value: None, .. })
+            | Self::Key(key::Command::Use) => NamedServer(Feed::Secret),
             Self::Leave(_)
             | Self::Server(server::Arguments { command: Some(server::Command::Prepare(_)) })
             | Self::Unadopt(_)
             | Self::Lb(_)
             | Self::Migrate(_)
-            | Self::Config(config::Command::Reload)
+            | Self::Config(
+                config::Command::Reload
+                | config::Command::Set { .. }
+                | config::Command::Unset { .. },
+            )
             | Self::Follow(_)
             | Self::Unfollow(_)
             | Self::Release(release::Command::Scrub(_))

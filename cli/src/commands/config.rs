@@ -1,9 +1,14 @@
-//! `baton config`: explains the two configuration files, and reloads that of the daemon.
+//! `baton config`: explains the two configuration files, and changes that of the daemon.
 
+use std::io::{self, IsTerminal as _};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_host::config::Config;
+use baton_files::access::Access;
+use baton_files::file::{self, Replacement};
+use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
+use baton_host::config::{self, Config, edit};
 use baton_protocol::baton_toml::service;
 use serde_json::json;
 
@@ -22,6 +27,25 @@ pub enum Command {
     Example {
         /// File to explain.
         file: File,
+    },
+    /// Set a key in the node.toml of a server, and let its daemon read it.
+    ///
+    /// If the daemon refuses the value, the file stays as it was. Services keep running.
+    ///
+    /// Example:  baton --ssh dev@web1 config set remote_listen 0.0.0.0:7402
+    Set {
+        /// Key, after its tables: groups.web.group_env. To list the keys: baton config example node.toml
+        key: String,
+        /// Value, or values with commas. Leave out a secret, because sudo logs the command: baton then reads it from the terminal or from
+        /// standard input, and closes the file to other users.
+        value: Option<String>,
+    },
+    /// Remove a key or a table from the node.toml of a server, and let its daemon read it.
+    ///
+    /// Example:  baton --ssh dev@web1 config unset remote_listen
+    Unset {
+        /// Key, after its tables.
+        key: String,
     },
     /// Let the daemon read node.toml again, as `systemctl reload baton` does.
     ///
@@ -44,9 +68,89 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     match command {
         Command::Example { file: File::Node } => print_line(&Config::example()),
         Command::Example { file: File::Release } => print_line(service::EXAMPLE.trim_end()),
-        Command::Reload => reload(shared).await?,
+        Command::Set { key, value: Some(value) } => {
+            set(shared, &key, Some(&value), Replacement::AS_IT_WAS).await?
+        }
+        Command::Set { key, value: None } => {
+            set(shared, &key, Some(&secret(&key)?), Replacement::with(Access::Private)).await?
+        }
+        Command::Unset { key } => set(shared, &key, None, Replacement::AS_IT_WAS).await?,
+        Command::Reload => {
+            reload(shared).await?;
+            done(shared.output, json!({"reloaded": true}), "the daemon has read its configuration");
+        }
     }
     Ok(Exit::Done)
+}
+
+fn secret(key: &str) -> Result<String, Failed> {
+    let text = match io::stdin().is_terminal() {
+        true => crate::prompt::ask_secret(&format!("Value of {key}: "))?,
+        false => file::read_secret(io::stdin()).map_err(Failed::refused)?,
+    };
+    match text.trim() {
+        "" => Err(Failed::refused(format!(
+            "the value of {key} is missing: baton config set KEY VALUE"
+        ))),
+        text => Ok(text.to_owned()),
+    }
+}
+
+/// Sets or removes a key of this server's `node.toml`.
+async fn set(
+    shared: &Shared,
+    key: &str,
+    value: Option<&str>,
+    way: Replacement,
+) -> Result<(), Failed> {
+    if shared.socket_path().parent() != Some(Path::new(DATA_DIR)) {
+        return Err(Failed::refused(
+            "this daemon may have another config file. Edit it, and run: baton config reload",
+        ));
+    }
+    let server = shared.client().status().await?.node.unwrap_or_else(|| "this server".to_owned());
+    let failed = |error| Failed::error(format!("{DEFAULT_CONFIG}: {error}"));
+    let path = file::follow_links(Path::new(DEFAULT_CONFIG)).map_err(failed)?;
+    let lock = std::fs::File::open(path.parent().unwrap_or(&path)).map_err(failed)?;
+    lock.lock().map_err(failed)?;
+    let old = if path.exists() { config::read(&path).map_err(failed)? } else { String::new() };
+    let new = edited(&old, key, value)
+        .map_err(|why| Failed::refused(format!("{why}\nNothing was changed")))?;
+    way.write(&path, &baton_files::saved::encode(&new)).map_err(failed)?;
+    // Only the daemon knows, for example, that a port is taken. Its next start would fail with that file.
+    if let Err(refusal) = reload(shared).await {
+        file::replace(&path, &old).map_err(failed)?;
+        return Err(refusal);
+    }
+    let words = match value {
+        Some(_) => format!("{key} is set on {server}"),
+        None if new == old => format!("{key} was not set on {server}"),
+        None => format!("{key} is removed on {server}"),
+    };
+    done(shared.output, json!({"server": server, "key": key, "changed": new != old}), &words);
+    Ok(())
+}
+
+/// Returns the new text of the file, if a daemon accepts it.
+fn edited(old: &str, key: &str, value: Option<&str>) -> Result<String, String> {
+    let texts = match value {
+        Some(value) => edit::with_value(old, key, value)?,
+        None => vec![
+            edit::without_key(old, key)
+                .map_err(|it| it.to_string())?
+                .unwrap_or_else(|| old.to_owned()),
+        ],
+    };
+    let read = texts.into_iter().map(|text| Config::of_text(&text).map(|config| (text, config)));
+    let (text, new) =
+        read.reduce(|first, next| first.or_else(|why| next.or(Err(why)))).ok_or("no value")??;
+    if let Ok(old) = Config::of_text(old) {
+        // A slip in the name of a group would create that group.
+        if !old.groups.keys().eq(new.groups.keys()) {
+            return Err("this would change the groups of the server. Check the name of the group: baton group list".to_owned());
+        }
+    }
+    Ok(text)
 }
 
 /// Reloads the daemon, and waits until it answers again.
@@ -60,11 +164,31 @@ async fn reload(shared: &Shared) -> Result<(), Failed> {
     while made() == before || client.nodes().await.is_err() {
         if Instant::now() >= until {
             return Err(Failed::error(
-                "the daemon has not started again yet. It first ends the orders and releases under way: journalctl -u baton",
+                "the daemon has not started again yet. It first ends the commands and releases under way: journalctl -u baton",
             ));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    done(shared.output, json!({"reloaded": true}), "the daemon has read its configuration");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_typed_value_gets_the_type_of_its_key_and_comments_stay() {
+        let old = "# mine\nzone = 'a' # rack\n[groups.web]\nvars = { port = '80' }\n";
+        let set = |key, value| edited(old, key, Some(value));
+        assert_eq!(set("zone", "7").unwrap(), old.replace("'a'", "\"7\""));
+        assert!(set("groups.web.group_env", "true").unwrap().ends_with("}\ngroup_env = true\n"));
+        assert!(set("groups.web.vars.color", "a\"b").unwrap().contains("color = 'a\"b'"));
+        assert!(set("bootstrap", "a:1, b:2").unwrap().contains("bootstrap = [\"a:1\", \"b:2\"]"));
+        assert_eq!(edited(old, "zone", None).unwrap(), old.replace("zone = 'a' # rack\n", ""));
+        for (key, why) in
+            [("zoen", "zoen"), ("zone.a", "no key"), ("groups.wbe.group_env", "name of the group")]
+        {
+            assert!(set(key, "true").unwrap_err().contains(why), "{key}");
+        }
+    }
 }

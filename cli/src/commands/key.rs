@@ -21,7 +21,7 @@ use crate::value::parse_duration;
 /// Commands about signing keys.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Make a key that may sign releases or orders, and print it.
+    /// Make a key that may sign releases or manage groups, and print it.
     ///
     /// Give the printed text to a CI system as the secret BATON_KEY, for `baton --remote HOST deploy` or `baton release sign`, or to another
     /// server with `baton key use`. It is never shown again. This works only where the mesh was founded, because it needs the mesh's key.
@@ -44,13 +44,13 @@ pub enum Command {
         /// Group to which the key may deploy releases of these services, and do nothing else; may be given more than once.
         #[arg(long = "deploy", value_name = "GROUP", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
         deployments: Vec<GroupName>,
-        /// Group for which the key may sign every order, such as a change of its policy; may be given more than once.
+        /// Group for which the key may sign every command, such as a change of its policy; may be given more than once.
         #[arg(long = "group", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
         groups: Vec<GroupName>,
-        /// Let the key sign orders for all groups and servers.
+        /// Let the key manage all groups and servers.
         #[arg(long, conflicts_with = "groups", group = "rights")]
         all_groups: bool,
-        /// How long the mesh accepts new releases and orders of this key [default: forever].
+        /// How long the mesh accepts new releases and commands of this key [default: forever].
         #[arg(long, value_parser = parse_duration)]
         ttl: Option<Duration>,
     },
@@ -69,7 +69,7 @@ pub enum Command {
         /// Name of the key, or the first digits of its id.
         key: String,
     },
-    /// Let this server sign releases and give orders, with a key that `baton key new` has printed.
+    /// Let this server sign releases and manage groups, with a key that `baton key new` has printed.
     ///
     /// Example:  baton key use < key.txt
     Use,
@@ -165,7 +165,7 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
     )
     .await?;
     let words = format!(
-        "the key {} is revoked. Its orders are refused, and nobody can deploy its releases or go back to them. Each group keeps its \
+        "the key {} is revoked. Its commands are refused, and nobody can deploy its releases or go back to them. Each group keeps its \
          present release. To make a release valid again: baton release seed DIRECTORY --version VERSION",
         view.name
     );
@@ -191,7 +191,9 @@ async fn store(shared: &Shared) -> Outcome {
         false => "; restart the daemon now",
     };
     let Credential { name, rights, .. } = signer.credential();
-    let words = format!("this server signs {rights} with the key {name}{next}");
+    let words = baton_api::with_todays_names(format!(
+        "this server signs {rights} with the key {name}{next}"
+    ));
     done(shared.output, json!({"key": name}), &words);
     Ok(Exit::Done)
 }

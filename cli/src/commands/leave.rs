@@ -51,7 +51,7 @@ pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> Outcome {
     }
     if status.level.is_some_and(|level| level.mesh < Level::FOURTH.0) {
         return Err(Failed::refused(format!(
-            "a server can leave from level 4 on: baton level. Until then: baton drain {server}, and baton server remove {server}"
+            "this needs the features of baton 0.4 (level 4), which are not turned on yet: baton level. Until then: baton drain {server}, and baton server remove {server}"
         )));
     }
     let mut signals = Signals::catch()?;

@@ -46,7 +46,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     };
     let mut left = vec!["join tokens: make new ones with baton token".to_owned()];
     left.extend((!is_founder).then(|| {
-        "the right of this server to give orders: baton key new NAME --all-groups on the founder, and baton key use here"
+        "the right of this server to manage groups: baton key new NAME --all-groups on the founder, and baton key use here"
             .to_owned()
     }));
     left.extend(

@@ -87,9 +87,10 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
                 mesh.name, arguments.lost[0]
             )));
         }
-        let silent = shared.client().status().await?.silent.unwrap_or_default();
+        let mut silent = shared.client().nodes().await?;
+        silent.retain(|it| !it.connected);
         let lost = match silent.as_slice() {
-            [only] => only,
+            [only] => &only.name,
             _ => "LOST_SERVER",
         };
         facts.push(format!("next: baton server replace {lost} USER@NEW_HOST"));

@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(
             in_words(&overview(status, json!([]))),
             "not a member of a mesh yet\n\
-             the mesh does not admit this node: the join token has expired\n\
+             the mesh does not let this server join: the join token has expired\n\
              cannot reach 10.0.0.1:7400: timed out"
         );
     }

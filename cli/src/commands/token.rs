@@ -40,7 +40,7 @@ enum Command {
     New(Conditions),
     /// List the tokens: what they allow, and how often each was used.
     List,
-    /// Withdraw a token. It admits nobody from then on. Servers that have joined with it stay.
+    /// Withdraw a token. Nobody can join with it from then on. Servers that have joined with it stay.
     ///
     /// Example:  baton token remove 3f9a2c
     #[command(alias = "withdraw")]
@@ -140,7 +140,8 @@ async fn withdraw(shared: &Shared, start: &str) -> Result<(), Failed> {
     let request = ByPerson { person: person() };
     client.withdraw_token(&token.token, &request).await?;
     let id: String = short_id(&token.token);
-    let words = format!("token {id} admits nobody any more; it has admitted {}", token.admitted);
+    let words =
+        format!("token {id} is withdrawn; servers that have joined with it: {}", token.admitted);
     done(shared.output, json!({"withdrawn": token.token}), &words);
     Ok(())
 }

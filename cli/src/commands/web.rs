@@ -16,7 +16,7 @@ use crate::ssh::{Input, Remote};
 
 /// Print a link to the web page of this server, which signs you in.
 ///
-/// The page shows the servers, rollouts, history and audit log, live. Without this link it is read-only. With it, you can
+/// The page shows the servers, rollouts, history and audit log, live. With this link, you can
 /// pause, resume, promote, abort and roll back for an hour.
 ///
 /// By default, only the server itself reaches the page. On a laptop, the command also opens a tunnel to it, until Ctrl-C.

@@ -44,7 +44,7 @@ pub fn groups_table(groups: &[GroupView]) -> String {
         "QUARANTINED",
         "PERMITS",
         "ROLLOUT",
-        "BALANCER READ BY",
+        "BALANCERS",
     ];
     table(&head, &rows) + &groups.iter().map(policy_lines).collect::<String>()
 }

@@ -1,14 +1,25 @@
-//! Today's names of commands in texts of the replicated state.
+//! Today's names of commands, and the manual's words, in texts of the replicated state.
 //!
 //! Members of all versions must store the same words for a refusal or a pause, so these texts keep the first names of commands. Those
 //! still work, but no help lists them.
 
-const RENAMED: [(&str, &str); 5] = [
+const RENAMED: &[(&str, &str)] = &[
     ("baton credential", "baton key"),
     ("baton nodes ", "baton server "),
     ("baton permits`", "baton permit list`"),
     ("baton rollout rollback ", "baton rollback "),
     ("baton rollout status ", "baton rollout show "),
+    ("give this order; give the order on", "run this command; run it on"),
+    ("and not this order", "and not this command"),
+    ("which signed the order", "which signed the command"),
+    ("give the order on another", "run it on another"),
+    ("the order is a copy", "the command is a copy"),
+    ("orders about ", "commands about "),
+    ("a server that may give orders", "a server that may manage the mesh"),
+    ("no order or token has named", "no command or token has named"),
+    ("To admit one:", "To allow one:"),
+    ("the order that raises the level", "the command that turns the new features on"),
+    ("no node reads one for", "baton is not connected to one for"),
 ];
 
 /// Returns the text as people get it.

@@ -11,7 +11,7 @@ pub enum Exit {
     Done = 0,
     /// Error without a code of its own, or a rollout that a person has aborted.
     Error = 1,
-    /// Wrong usage, a refused order, or a plan that is blocked.
+    /// Wrong usage, a refused command, or a plan that is blocked.
     Refused = 2,
     /// The release has failed, and was rolled back.
     RolledBack = 3,

@@ -23,7 +23,7 @@ const HAPROXY_FILE: &str = "/etc/haproxy/haproxy.cfg";
 const SCRIPT: &str = r#"if "$@" >"$0.running" 2>&1; then mv "$0.running" "$0.done"; else mv "$0.running" "$0.failed"; fi"#;
 
 /// Beginning of the refusal of a node whose log does not have the order, perhaps not yet.
-pub const NOT_NAMED: &str = "no order has named it as a balancer of";
+pub const NOT_NAMED: &str = "has named it as a balancer of";
 
 /// Question of another node: how far the setup for a group is. The first one begins it.
 #[derive(Serialize, Deserialize)]
@@ -46,7 +46,7 @@ impl Invitation {
             .and_then(|it| it.settings.definition.as_ref())
             .is_some_and(|it| it.balancers.contains(&this.id()))
         {
-            return Err(format!("{NOT_NAMED} {name}"));
+            return Err(format!("no command {NOT_NAMED} {name}"));
         }
         match group
             .into_iter()
@@ -54,7 +54,7 @@ impl Invitation {
             .find(|node| !fleet.may_read(name, **node))
         {
             Some(node) => Err(format!(
-                "{0} has joined {name} by itself, and would get its users. To admit it: baton server allow {0} --group {name}",
+                "{0} has joined {name} by itself, and would get its users. To allow that: baton server allow {0} --group {name}",
                 fleet.called(*node)
             )),
             None => Ok(()),

@@ -39,7 +39,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(3);
 pub enum ConnectError {
     /// The server does not answer.
     #[error(
-        "{address} does not answer: {why}. Set remote_listen in its /etc/baton/node.toml, and open the port to this machine"
+        "{address} does not answer: {why}. Run there: baton config set remote_listen 0.0.0.0:7402, and open the port to this machine"
     )]
     Unreachable {
         /// Address of the server.

@@ -147,8 +147,8 @@ impl OwnSettings {
         }
         match (names(variables.iter()), names(variables.intersection(&self.variables))) {
             (Some(all), _) if !self.takes_variables => said.push(format!(
-                "the service does not get {all}, because a variable can run code with the rights of its unit. To consent, add group_env = \
-                 true under [groups.{group}] in node.toml there, and run there: baton config reload"
+                "the service does not get {all}, because a variable can run code with the rights of its unit. To consent, for each of these \
+                 servers: baton --ssh SERVER config set groups.{group}.group_env true"
             )),
             (Some(all), _) if is_files && self.kind != Some(GroupKind::Php) => said.push(format!(
                 "the pages do not get {all}, because baton does not run the program that serves these files; tasks, jobs and workers do. \

@@ -138,7 +138,7 @@ impl Fitness {
         } else {
             (level < Level::FIFTH && !in_containers.is_empty()).then(|| {
                 format!(
-                    "each start of the container loses the data at {}. baton keeps it from level 5 on: baton level raise",
+                    "each start of the container loses the data at {}. baton keeps it once the features of baton 0.5 (level 5) are turned on: baton level raise",
                     named(&in_containers)
                 )
             })

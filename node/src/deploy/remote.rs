@@ -189,7 +189,7 @@ fn check_draft(
             Ok(())
         }
         _ => Err(Failed::error(
-            "the server asks for a signature of another order; nothing was signed",
+            "the server asks for a signature of another deployment; nothing was signed",
         )),
     }
 }
@@ -295,7 +295,7 @@ fn version_of(origin: Option<&Origin>) -> Result<Version, Failed> {
 async fn checked_source(caller: &Caller, request: &Request) -> Result<Source, Failed> {
     if request.builds {
         return Err(Failed::refused(
-            "--build works only on a server of the mesh. Build the files here, and deploy their directory",
+            "--build works only on a server of the mesh, and so does the [build] of a project. Build the files here, and deploy their directory",
         ));
     }
     let source = Source::find(caller, &request.what, &request.asset)?

@@ -95,9 +95,7 @@ impl Monitor {
             Ok(Answer::Page(page)) => Ok(page),
             Ok(Answer::Forbidden(why)) => Err(Problem::new(
                 ProblemKind::Forbidden,
-                format!(
-                    "{server} shows its lines only to a key that may give orders about the group: {why}"
-                ),
+                format!("{server} shows its lines only to a key that may manage the group: {why}"),
             )),
             Ok(Answer::Failed(why)) => Err(Problem::refused(format!("{server}: {why}"))),
             Ok(Answer::Busy) => {

@@ -149,11 +149,6 @@ fn config_text() -> Result<String, String> {
 
 /// Returns the configuration that a daemon would have with this `node.toml`.
 fn config_in(text: &str) -> Result<Config, String> {
-    let failed = |error: std::io::Error| format!("a temporary file: {error}");
-    let file = baton_files::access::temporary_file(std::env::temp_dir(), "node").map_err(failed)?;
-    baton_files::access::Access::Private.write(&file, text).map_err(failed)?;
-    Config::load(Some(file.path()), |_| None, |_| None).map_err(|error| {
-        let why = error.to_string().replace(&*file.path().to_string_lossy(), DEFAULT_CONFIG);
-        format!("the new lines do not fit its configuration: {why}")
-    })
+    Config::of_text(text)
+        .map_err(|why| format!("the new lines do not fit its configuration: {why}"))
 }

@@ -145,7 +145,7 @@ fn a_plan_warns_of_a_balancer_that_nobody_reads_or_that_does_not_ask_the_agent()
         plan.warnings.join("\n")
     };
     let unread = warnings(&Founder::new(Vec::new()));
-    assert!(unread.contains("no node reads a balancer of web"), "{unread}");
+    assert!(unread.contains("baton is not connected to a balancer of web"), "{unread}");
 
     let mut founder = Founder::new(vec![web()]);
     let (state, agent) = ("UP".to_owned(), AgentLink::Missing);

@@ -199,7 +199,7 @@ async function give() {
   try {
     await call("POST", `/actions/${group}`, { order, state });
     dialog.close();
-    tell(`${label}: the mesh has accepted your order for ${group}.`);
+    tell(`${label}: the mesh has accepted your command for ${group}.`);
   } catch (error) {
     asked.isSent = false;
     say("refusal", error.message);

@@ -50,7 +50,7 @@ fn a_server_gives_only_the_orders_that_its_key_allows() {
     let audit = mesh.cli(2, &["audit"]).code(0).stdout;
     assert!(audit.contains("web-team"), "{audit}");
     let refused = mesh.cli(1, &["drain", "n3"]).code(2).stderr;
-    assert!(refused.contains("web-team of this server may sign orders about web"), "{refused}");
+    assert!(refused.contains("web-team of this server may sign commands about web"), "{refused}");
     mesh.cli(0, &["credential", "revoke", "web-team"]).code(0);
     let refused = mesh.cli(1, &order).code(2).stderr;
     assert!(refused.contains("the key web-team") && refused.contains("revoked"), "{refused}");

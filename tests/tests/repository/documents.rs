@@ -45,3 +45,23 @@ fn each_file_that_a_document_names_exists() {
     }
     assert!(faults.is_empty(), "these files do not exist:\n{}", faults.join("\n"));
 }
+
+#[test]
+fn each_page_that_a_message_or_a_comment_names_exists() {
+    let mut named = Vec::new();
+    for (path, text) in [".rs", ".toml", ".sh", ".yml"].into_iter().flat_map(files) {
+        let words = text
+            .split(|it: char| !it.is_alphanumeric() && !"/._-".contains(it))
+            .map(|it| it.trim_end_matches('.'));
+        let pages = words.filter(|it| {
+            it.ends_with(".md")
+                && (it.starts_with("docs/guide/") || it.starts_with("docs/reference/"))
+        });
+        named.extend(pages.map(|page| (path.clone(), page.to_owned())));
+    }
+    assert!(named.iter().any(|(path, _)| path.starts_with("node/source/")), "{named:?}");
+    named.retain(|(path, page)| {
+        !path.starts_with("tests/released/") && !Path::new(ROOT).join(page).exists()
+    });
+    assert_eq!(named, []);
+}

@@ -29,8 +29,10 @@ fn commands() -> Vec<Shown> {
     let rules =
         owners.lines().filter(|it| !it.starts_with('#')).filter_map(|it| it.split_once(' '));
     for (path, page) in files(".md") {
-        let Some(name) =
-            path.strip_prefix("docs/").filter(|it| it.starts_with("guide/") || it.starts_with("reference/")).or((path == "README.md").then_some(&path))
+        let Some(name) = path
+            .strip_prefix("docs/")
+            .filter(|it| it.starts_with("guide/") || it.starts_with("reference/"))
+            .or((path == "README.md").then_some(&path))
         else {
             continue;
         };

@@ -59,7 +59,12 @@ pub(super) async fn authorize(
                 groups,
             };
             replace_key(mesh, server, rights.clone()).await?;
-            shared.tell(|| format!("{}: has a new key, which signs {rights}", builder.name));
+            shared.tell(|| {
+                baton_api::with_todays_names(format!(
+                    "{}: has a new key, which signs {rights}",
+                    builder.name
+                ))
+            });
         }
         (_, Mesh::Here(_)) => {
             return Err(Failed::refused(

@@ -244,7 +244,7 @@ async fn prepare(
             "--builder"
         };
         return Err(Failed::refused(format!(
-            "{option} needs level 5 of the mesh: baton level raise"
+            "{option} needs the features of baton 0.5 (level 5). Once all servers have that version: baton level raise"
         )));
     }
     let added = arguments.options.definition();

@@ -80,75 +80,75 @@ pub struct SetArguments {
     named: Option<GroupName>,
     /// How many services may be down at once: a count (2), a percentage (10%), which is rounded down, or both
     /// (2,10%), of which the stricter one applies.
-    #[arg(long)]
+    #[arg(long, help_heading = "Pace of a rollout")]
     max_unavailable: Option<Cap>,
     /// How long a service must stay ready before it counts as available.
-    #[arg(long, value_parser = parse_duration)]
+    #[arg(long, value_parser = parse_duration, help_heading = "Pace of a rollout")]
     min_healthy: Option<Duration>,
-    /// Way to the users: server by server (rolling), by shares of the users (canary, with HAProxy), or all at once (blue-green,
-    /// with a second_port on each server).
-    #[arg(long, ignore_case = true, value_parser = named::<Strategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]))]
+    /// Way to the users: server by server (rolling), by shares of the users (canary), or all at once (blue-green,
+    /// with --second-port).
+    #[arg(long, ignore_case = true, value_parser = named::<Strategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]), help_heading = "Strategy")]
     strategy: Option<Strategy>,
     /// Stages of a rollout, as growing percentages: 5,25,100.
-    #[arg(long, value_delimiter = ',', value_parser = parse_percent)]
+    #[arg(long, value_delimiter = ',', value_parser = parse_percent, help_heading = "Strategy")]
     stages: Option<Vec<Option<Percent>>>,
     /// Length of the pause after each stage but the last, or before the switch to green.
-    #[arg(long, value_parser = parse_duration)]
+    #[arg(long, value_parser = parse_duration, help_heading = "Strategy")]
     soak: Option<Duration>,
     /// Gates that a release must pass after each of these pauses, or none. A person passes the gate `approval`, and
     /// servers measure the others: see [gates.NAME] in /etc/baton/node.toml.
-    #[arg(long, value_delimiter = ',', value_parser = parse_item::<GateName>)]
+    #[arg(long, value_delimiter = ',', value_parser = parse_item::<GateName>, help_heading = "Strategy")]
     gates: Option<Vec<GateName>>,
     /// How long blue keeps running after the switch to green, for a rollback within seconds.
-    #[arg(long, value_parser = parse_duration)]
+    #[arg(long, value_parser = parse_duration, help_heading = "Strategy")]
     keep: Option<Duration>,
     /// How a rollout reacts when a node or a gate fails.
-    #[arg(long, ignore_case = true, value_parser = named::<OnFailure>(["rollback", "pause"]))]
+    #[arg(long, ignore_case = true, value_parser = named::<OnFailure>(["rollback", "pause"]), help_heading = "Bad releases")]
     on_failure: Option<OnFailure>,
     /// Whether a release that fails clearly more requests is stopped, and failed requests raise an alarm. It is on by default.
-    #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true)]
+    #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true, help_heading = "Bad releases")]
     error_guard: Option<bool>,
     /// How long a rollout stays open after its last server. If the release crashes or fails requests meanwhile, it goes back.
-    #[arg(long, value_parser = parse_duration)]
+    #[arg(long, value_parser = parse_duration, help_heading = "Bad releases")]
     watch: Option<Duration>,
     /// Silence after which a server that gets no users leaves the count, so that rollouts go on without it, or never [default: 10m].
-    #[arg(long, value_parser = parse_absent_after)]
+    #[arg(long, value_parser = parse_absent_after, help_heading = "Pace of a rollout")]
     absent_after: Option<Duration>,
     /// Regard for the `zone` of the servers: keep one server of each zone in service, also go one-by-one through the zones, or ignore them [default: keep].
-    #[arg(long, ignore_case = true, value_parser = named::<Zones>(["keep", "one-by-one", "ignore"]), value_name = "RULE")]
+    #[arg(long, ignore_case = true, value_parser = named::<Zones>(["keep", "one-by-one", "ignore"]), value_name = "RULE", help_heading = "Pace of a rollout")]
     zones: Option<Zones>,
     /// Times at which the group takes no new release, separated by commas, or none: "18:00..08:00", "Fri 15:00..Mon 08:00"
     /// or "2030-12-24 00:00..2031-01-02 08:00". They replace the earlier ones.
-    #[arg(long, value_delimiter = ',', value_name = "WINDOWS")]
+    #[arg(long, value_delimiter = ',', value_name = "WINDOWS", help_heading = "Times")]
     freeze: Option<Vec<String>>,
     /// Time zone of the freeze windows and the jobs, such as Europe/Berlin. A new group has UTC.
-    #[arg(long, value_parser = time_zone)]
+    #[arg(long, value_parser = time_zone, help_heading = "Times")]
     time_zone: Option<TimeZone>,
     /// Whether the group runs the scheduled jobs of its releases.
-    #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true)]
+    #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true, help_heading = "Times")]
     jobs: Option<bool>,
     /// Service whose releases the group takes from now on. The next deployment replaces the present service with it.
-    #[arg(long)]
+    #[arg(long, help_heading = "Service")]
     service: Option<ServiceName>,
     /// Allow half of the group or more to be down at once; `--allow-half=false` revokes this.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Exceptions to the safety rules")]
     allow_half: Option<bool>,
     /// Allow the only node of the group to be down; `--allow-downtime=false` revokes this.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Exceptions to the safety rules")]
     allow_downtime: Option<bool>,
     /// Accept a min-healthy of 0; `--allow-unproven=false` revokes this.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Exceptions to the safety rules")]
     allow_unproven: Option<bool>,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Service")]
     options: create::Options,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Domains")]
     site: DomainOptions,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Domains")]
     consent: Consent,
     /// Placeholder of --var to remove; may be given more than once.
-    #[arg(long = "unset-var", value_name = "NAME")]
+    #[arg(long = "unset-var", value_name = "NAME", help_heading = "Service")]
     unset_vars: Vec<String>,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Restart after a change")]
     activation: Activation,
 }
 

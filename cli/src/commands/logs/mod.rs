@@ -25,7 +25,7 @@ use crate::ssh::{Input, Remote, destination, quoted};
 /// Show or follow the lines that a service writes.
 ///
 /// Shows all servers of the group, with both slots, the workers, tasks, jobs and builds. On a server, without -f, --since and --grep, shows only that server.
-/// Other servers answer if this one has a key that may give orders about the group.
+/// Other servers answer if this one has a key that may manage the group.
 ///
 ///   baton logs -f
 ///

@@ -17,7 +17,7 @@ use crate::source_options::ImageArguments;
 /// Make a signed release file from a directory, for example in a CI system.
 ///
 /// The machine needs no access to the mesh, only a key from `baton key new` in the variable BATON_KEY. Copy the file to
-/// a server that may give orders, and deploy it there.
+/// a server that may manage the group, and deploy it there.
 ///
 ///   baton release sign ./build --version v42
 ///

@@ -125,7 +125,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             let waits = remove(&client, &node).await?;
             let text = match waits {
                 false => format!(
-                    "removed {node}\nIts join token is withdrawn, and admits no further server. To keep a token that others share, remove a server with --keep-token"
+                    "removed {node}\nIts join token is withdrawn, so no further server can join with it. To keep a token that others share, remove a server with --keep-token"
                 ),
                 true => format!(
                     "all servers that this one reaches have cut off {node}. The mesh has no majority of its voters, and records the \

@@ -205,7 +205,7 @@ async fn give(shared: &Shared, group: &str, action: Action) -> String {
     let label = action.label();
     let request = ActionRequest { order: action.order, state: action.state, person: person() };
     match shared.client().act(&group, &request).await {
-        Ok(_) => format!("{label}: the mesh has accepted your order for {group}."),
+        Ok(_) => format!("{label}: the mesh has accepted your command for {group}."),
         Err(failed) => format!("{label}: {}", failed.message),
     }
 }

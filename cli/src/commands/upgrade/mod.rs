@@ -36,7 +36,7 @@ const ON_SERVER: &str = r#""$program" --version >/dev/null
 ///
 ///   baton upgrade ./baton-0.5.0-linux-x86_64.tar.gz
 ///
-/// You can go back until the level of the mesh rises (see baton level), with the file that each server keeps. Without dpkg, its name is
+/// You can go back until the features of the new version are turned on (see baton level), with the file that each server keeps. Without dpkg, its name is
 /// previous-baton:
 ///
 ///   baton upgrade /var/lib/baton/previous.deb

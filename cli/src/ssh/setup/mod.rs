@@ -294,8 +294,10 @@ async fn give_keys(
         servers.iter().filter(|it| it.host.role == MemberRole::Member).enumerate()
     {
         let (rights, words) = match number < deployers {
-            true => (Rights::all(), "may deploy and give orders, in place of the first server"),
-            false => (Rights::orders(Scope::All), "may give orders, such as a rollback"),
+            true => {
+                (Rights::all(), "may deploy and manage all groups, in place of the first server")
+            }
+            false => (Rights::orders(Scope::All), "may manage all groups, for example roll back"),
         };
         if server::give_key(mesh, remote, rights).await? {
             tell(shared, host, words);

@@ -148,7 +148,7 @@ pub async fn give_key(mesh: &Mesh, server: &Remote, rights: Rights) -> Result<bo
 pub async fn replace_key(mesh: &Mesh, server: &Remote, rights: Rights) -> Result<(), Failed> {
     let host = &server.host;
     let failed = |why: &str| {
-        Failed::error(format!("{host}: it gets no key for orders: {why}\nThen repeat this command"))
+        Failed::error(format!("{host}: it gets no key: {why}\nThen repeat this command"))
     };
     // An IPv6 address is no name.
     let name = without_user(host).parse().or_else(|_| "operator".parse()).map_err(Failed::error)?;

@@ -109,13 +109,14 @@ impl Status {
     pub fn why_no_member(&self) -> String {
         let mut lines = vec!["not a member of a mesh yet".to_owned()];
         lines.extend(
-            self.refused.iter().map(|why| format!("the mesh does not admit this node: {why}")),
+            self.refused.iter().map(|why| format!("the mesh does not let this server join: {why}")),
         );
         lines.extend(self.unreachable.iter().map(ToString::to_string));
         if lines.len() == 1 {
             lines.push(match self.connected {
                 0 | 1 => "looking for the mesh".to_owned(),
-                _ => "connected; waiting for the quorum of the mesh to admit this node".to_owned(),
+                _ => "connected; waiting for a majority of the voters to let this server join"
+                    .to_owned(),
             });
         }
         lines.join("\n")

@@ -30,7 +30,7 @@ use baton_files::paths::is_database;
 const TIMED_MAX: usize = 3;
 
 /// Beginning of the warning that concerns only a restart.
-const NO_READER: &str = "no node reads a balancer";
+const NO_READER: &str = "baton is not connected to a balancer";
 
 /// Facts of a release's `baton.toml` that change its plan.
 #[derive(Clone, Copy, Debug)]

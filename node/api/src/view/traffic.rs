@@ -170,8 +170,8 @@ fn versions(
 /// Says why baton would not notice failed requests in a group. `is_counted` says whether a balancer counts them.
 pub(super) fn blind_spot(fleet: &Fleet, group: &Group, is_counted: bool) -> Option<&'static str> {
     let reasons = [
-        (group.watchers.is_empty(), "no node reads its balancer"),
-        (fleet.level() < Level::FOURTH, "the mesh is below level 4"),
+        (group.watchers.is_empty(), "baton is not connected to its balancer"),
+        (fleet.level() < Level::FOURTH, "the features of baton 0.4 (level 4) are not turned on"),
         (group.policy.error_guard_off, "its error guard is off"),
         (!is_counted, "its balancer counts no HTTP answers"),
     ];

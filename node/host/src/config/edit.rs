@@ -182,6 +182,64 @@ fn add_missing(table: &mut dyn TableLike, wanted: &dyn TableLike) {
     }
 }
 
+/// Returns the texts that a config file may have once a `key` such as `groups.web.group_env` is set to what a person has `typed`. That is
+/// a value of TOML, or else a text, or else a list with commas: the reader of the file knows which one the key takes.
+///
+/// # Errors
+/// The text is not TOML, or the key is inside something that is no table.
+pub fn with_value(text: &str, key: &str, typed: &str) -> Result<Vec<String>, String> {
+    let list = typed.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
+    let values = typed.trim().parse::<Value>().into_iter().chain([typed.into(), list]);
+    let with = |mut value: Value| {
+        let mut is_set = false;
+        let new = changed(text, |document| {
+            if let Some((table, name)) = place_of(document, key) {
+                let item = table.entry(name).or_insert(Item::None);
+                // A comment at the end of the line belongs to the value.
+                *value.decor_mut() =
+                    item.as_value().map(|it| it.decor().clone()).unwrap_or_default();
+                (*item, is_set) = (Item::Value(value), true);
+            }
+        });
+        let new = new.map_err(|error| error.to_string())?;
+        is_set.then_some(new).ok_or_else(|| format!("there is no key {key}"))
+    };
+    values.map(with).collect()
+}
+
+/// Returns the text of a config file without a key or a table; `None` if it has no such key.
+///
+/// # Errors
+/// The text is not TOML.
+pub fn without_key(text: &str, key: &str) -> Result<Option<String>, TomlError> {
+    let mut document: DocumentMut = text.parse()?;
+    let Some((table, name)) = place_of(&mut document, key) else { return Ok(None) };
+    let above = table.key(name).and_then(|it| it.leaf_decor().prefix()).cloned();
+    let Some(removed) = table.remove(name) else { return Ok(None) };
+    // The lines above the first key are all the comments at the top of the file.
+    let above = removed.as_table().map_or(above, |it| it.decor().prefix().cloned());
+    let comments = above.as_ref().and_then(|it| it.as_str()).filter(|it| text.starts_with(it));
+    Ok(Some(format!("{}{document}", comments.unwrap_or_default())))
+}
+
+/// Returns the table of a key with dots, and its last part. Missing tables are made.
+fn place_of<'a, 'k>(
+    document: &'a mut DocumentMut,
+    key: &'k str,
+) -> Option<(&'a mut dyn TableLike, &'k str)> {
+    let (mut parts, mut table): (_, &mut dyn TableLike) = (key.split('.'), document.as_table_mut());
+    let name = parts.next_back()?;
+    for part in parts {
+        if !table.contains_key(part) {
+            let mut new = Table::new();
+            new.set_implicit(true);
+            table.insert(part, Item::Table(new));
+        }
+        table = table.get_mut(part)?.as_table_like_mut()?;
+    }
+    Some((table, name))
+}
+
 /// Returns the text of a config file without a group.
 ///
 /// # Errors

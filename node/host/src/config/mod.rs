@@ -168,6 +168,22 @@ impl Config {
         Self::build(&layers, tables.unwrap_or_default())
     }
 
+    /// Returns the configuration that a daemon would have with this `node.toml`.
+    ///
+    /// # Errors
+    /// The daemon would refuse it.
+    pub fn of_text(text: &str) -> Result<Self, String> {
+        let failed = |error: io::Error| format!("a temporary file: {error}");
+        let file =
+            baton_files::access::temporary_file(std::env::temp_dir(), "node").map_err(failed)?;
+        baton_files::access::Access::Private.write(&file, text).map_err(failed)?;
+        Self::load(Some(file.path()), |_| None, |_| None).map_err(|error| {
+            error
+                .to_string()
+                .replace(&*file.path().to_string_lossy(), baton_files::paths::DEFAULT_CONFIG)
+        })
+    }
+
     /// Returns the groups whose service runs under a unit that the administrator wrote.
     pub fn adopted(&self) -> impl Iterator<Item = (&GroupName, &UnitConfig)> {
         let units = self.groups.iter().map(|(name, group)| (name, &group.unit));

@@ -16,6 +16,7 @@ mod state;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use baton_protocol::agent::reach::is_private;
 use futures::future::join_all;
@@ -57,6 +58,9 @@ impl Finding {
     }
 }
 
+/// Time in which the voters elect a leader, with a margin.
+const ELECTED_WITHIN: Duration = Duration::from_secs(10);
+
 /// Link that exists while the package's timer for reboots is enabled.
 const REBOOT_TIMER: &str = "/etc/systemd/system/timers.target.wants/baton-reboot.timer";
 
@@ -76,6 +80,21 @@ impl Observations {
         let status = client.status().await?;
         let health = client.health().await?;
         Ok(Self { status, health, reboots_by_timer: Path::new(REBOOT_TIMER).is_symlink() })
+    }
+
+    /// Like [`Self::collect`], but gives a majority that answers the time to elect its leader. The advice for a lost quorum would do harm there.
+    async fn after_election(client: &Client) -> Result<Self, Failed> {
+        let until = Instant::now() + ELECTED_WITHIN;
+        loop {
+            let is_last = Instant::now() >= until;
+            let seen = Self::collect(client).await?;
+            let Status { leader, voters, .. } = &seen.status;
+            let answering = voters.iter().filter(|it| !seen.health.silent.contains(it)).count();
+            if leader.is_some() || answering * 2 <= voters.len() || is_last {
+                return Ok(seen);
+            }
+            tokio::time::sleep(ELECTED_WITHIN / 10).await;
+        }
     }
 
     /// Returns the addresses that a server has of the same family, if it says that `address` is not among them.
@@ -134,7 +153,7 @@ pub async fn examine(caller: &Caller) -> Result<Examination, Failed> {
     match files::check_daemon(caller)? {
         Some(finding) => findings.push(finding),
         None => {
-            let seen = Observations::collect(&caller.client).await?;
+            let seen = Observations::after_election(&caller.client).await?;
             findings.extend(judge(&seen));
             sites = sites_of(&caller.client, &seen.status).await;
             // Any other finding is more likely the cause.

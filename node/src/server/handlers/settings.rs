@@ -134,7 +134,7 @@ pub(crate) async fn change(
             let (settings, name) = (&group.settings, &edit.group);
             let id = settings.undone().ok_or_else(|| {
                 Problem::refused(format!(
-                    "{name} has no change to undo: baton keeps the values from before the last one, from level 5 on, and for one undo"
+                    "{name} has no change to undo: baton keeps the values from before the last one, with the features of baton 0.5 (level 5), and for one undo"
                 ))
             })?;
             let changed = settings.revision(id).differences(&settings.revision(settings.newest));

@@ -40,6 +40,9 @@ const UPLOAD_SHARE: u64 = 8;
 /// Pause after an order, before the next one of the same key. More orders would only fill the audit log.
 const ORDER_EVERY: Duration = Duration::from_secs(2);
 
+/// Time in which a daemon that has just started hears from a leader.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
+
 /// Key that the other end has proved.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller {
@@ -67,11 +70,24 @@ pub(super) fn all() -> Calls<NodeHandle> {
         .add(routes::sites(), sites)
 }
 
+/// Looks a key up. A daemon that has just started may not have applied the entry of a new key yet.
+async fn credential_of(node: &NodeHandle, key: KeyId) -> Result<Option<Credential>, Problem> {
+    let until = tokio::time::Instant::now() + CAUGHT_UP_WITHIN;
+    loop {
+        let seen = look(node, move |this, _| {
+            (this.fleet().credentials().of(key).cloned(), this.agent().has_current_log())
+        });
+        let (credential, is_current) = seen.await?.0;
+        if credential.is_some() || is_current || tokio::time::Instant::now() >= until {
+            return Ok(credential);
+        }
+        tokio::time::sleep(CAUGHT_UP_WITHIN / 25).await;
+    }
+}
+
 /// Returns the rights of a caller.
 pub(super) async fn authorize(node: &NodeHandle, caller: Caller) -> Result<Rights, Problem> {
-    let known = look(node, move |this, _| this.fleet().credentials().of(caller.key).cloned());
-    let credential: Option<Credential> = known.await?.0;
-    let credential = credential.ok_or_else(|| {
+    let credential = credential_of(node, caller.key).await?.ok_or_else(|| {
         Problem::refused(
             "this mesh does not know the key; make one on the server that founded it: baton key new NAME --service \
              SERVICE --deploy GROUP",

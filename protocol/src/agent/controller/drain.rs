@@ -300,7 +300,7 @@ impl ServiceController {
                  set balancer_delay under [drain] to the time that it needs"
             ),
             (Obstacle::Arrivals, _) => format!(
-                "new connections keep arriving, or requests on open ones, so a balancer that no node reads still sends to this \
+                "new connections keep arriving, or requests on open ones, so a balancer to which baton is not connected still sends to this \
                  server. Let it check the health path, /{group} on port 7401, or use hooks. To stop the service regardless, deploy \
                  a release with timeout = \"0s\" under [drain]"
             ),

@@ -51,7 +51,7 @@ impl ServiceController {
                 "waiting for the secrets of the group, which another of its servers or the holder of the recovery key passes on".to_owned()
             }
             Access::Denied => format!(
-                "without the secrets of the group, because no order or token has named it for this server: baton server allow SERVER --group {}",
+                "without the secrets of the group, because no command or token has named it for this server: baton server allow SERVER --group {}",
                 self.group
             ),
         };

@@ -38,7 +38,8 @@ fn source(path: &str) -> String {
 
 /// Returns the sections about a command and its subcommands.
 fn sections(words: &[&str]) -> String {
-    let help = run(Command::new(baton()).env_clear().args(words).arg("--help")).code(0).stdout;
+    let asked = if words.is_empty() { &["help", "--all"][..] } else { &["--help"] };
+    let help = run(Command::new(baton()).env_clear().args(words).args(asked)).code(0).stdout;
     let after_usage = help.split_once("Usage:").unwrap().1;
     let lists =
         after_usage.split("\nOptions").next().unwrap().split("\nArguments:").next().unwrap();
@@ -60,11 +61,21 @@ fn sections(words: &[&str]) -> String {
 
 #[test]
 fn the_page_of_commands_is_current() {
-    let head = "This is the text of `--help`. The options under `baton` itself work with every command. Names of earlier releases keep \
+    let head = "This is the text of `baton help --all`, and of the `--help` of each command. The options under `baton` itself work with every command. Names of earlier releases keep \
                 working, and are not listed; the [changelog](../../CHANGELOG.md) has them.";
     let text = sections(&[]);
     assert!(text.contains("### baton rollout show"), "{text}");
     compare_page("commands.md", "Commands", &format!("{head}\n\n{text}"));
+}
+
+#[test]
+fn the_first_help_fits_on_one_screen_and_lists_commands_that_exist() {
+    let help = run(Command::new(baton()).arg("--help")).code(0).stdout;
+    assert!(help.lines().count() < 24 && help.lines().all(|it| it.len() <= 80), "{help}");
+    assert!(help.contains("\n  deploy ") && help.contains("baton help --all"), "{help}");
+    for name in help.lines().filter_map(|it| it.strip_prefix("  ")?.split(' ').next()) {
+        run(Command::new(baton()).args([name, "--help"])).code(0);
+    }
 }
 
 #[test]

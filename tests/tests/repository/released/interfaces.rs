@@ -24,7 +24,10 @@ struct Present {
 impl Present {
     fn help(&mut self, command: &str) -> Option<&String> {
         let help = || {
-            let ended = run(Command::new(baton()).arg("help").args(command.split(' ').skip(1)));
+            let ended = run(Command::new(baton())
+                .arg("help")
+                .args(command.split(' ').skip(1))
+                .args((command == "baton").then_some("--all")));
             (ended.code == 0).then_some(ended.stdout)
         };
         self.helps.entry(command.to_owned()).or_insert_with(help).as_ref()

@@ -104,9 +104,13 @@ fn django_keeps_its_upstream_its_name_and_its_logs() {
     web1.put_file("/root/build/baton.toml", DJANGO);
     deploy(web1, "v1", "");
     web1.put_file("/root/build/VERSION", "v2");
-    assert!(web1.output("baton plan ./build 2>&1").contains("no node reads a balancer"));
+    assert!(
+        web1.output("baton plan ./build 2>&1").contains("baton is not connected to a balancer")
+    );
     web1.put_file("/root/build/baton.toml", format!("{DJANGO}[drain]\nbalancer_delay = '1s'\n"));
-    assert!(!web1.output("baton plan ./build 2>&1").contains("no node reads a balancer"));
+    assert!(
+        !web1.output("baton plan ./build 2>&1").contains("baton is not connected to a balancer")
+    );
     web1.put_file("/root/build/baton.toml", DJANGO);
 
     lb1.put_file(file, SITES);

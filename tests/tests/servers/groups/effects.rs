@@ -29,8 +29,12 @@ struct Row {
 /// Options of `group create` that are settings. `env` stands for the variables.
 const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-port"];
 
-/// Options that have no effect on a service. The tests of the preparation have them.
-const OTHERS: [&str; 8] = [
+/// Options that have no effect on a service. The tests of the preparation, `domains` and `cloud` have them.
+const OTHERS: [&str; 12] = [
+    "--domain",
+    "--certificate",
+    "--behind",
+    "--front-port",
     "--servers",
     "--balancer",
     "--builder",

@@ -184,10 +184,10 @@ fn logs_follow_all_servers_with_both_slots_and_workers_for_a_key_with_the_right(
     // The witness has no key, and then one for another group.
     assert_has(
         &lb1.shell("baton logs --since 1h").code(2).stderr,
-        &["only to a key that may give orders"],
+        &["only to a key that may manage"],
     );
     say(laptop, "baton key new db --group db | baton --ssh lb1 key use", 0);
-    lb1.wait_for("baton logs --since 1h 2>&1 | grep 'may sign orders about db'");
+    lb1.wait_for("baton logs --since 1h 2>&1 | grep 'may sign commands about db'");
     say(laptop, "baton key new reader --group web | baton --ssh lb1 key use", 0);
     lb1.wait_for("baton logs --since 1h --grep /first | grep web1");
     say(laptop, "baton key remove reader", 0);
