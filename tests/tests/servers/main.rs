@@ -16,6 +16,7 @@ mod from_a_server;
 mod gallery;
 mod generated_units;
 mod groups;
+mod guide;
 mod laptop;
 mod macos;
 mod maintenance;

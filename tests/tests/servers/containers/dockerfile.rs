@@ -40,14 +40,14 @@ command = ["sh", "-c", "trap exit TERM; cp index.html /data/worker; sleep 600 & 
 "#;
 
 /// Makes the base image from Debian's BusyBox.
-fn put_base(server: &Server, engine: &str) {
+pub(crate) fn put_base(server: &Server, engine: &str) {
     server.output(&format!(
         "mkdir -p base/bin && cp /bin/busybox base/bin && for name in $(busybox --list); do ln -s busybox base/bin/$name; done 2>/dev/null; \
          tar -C base -c . | {engine} import - base:1"
     ));
 }
 
-fn put_project(lab: &Lab) {
+pub(crate) fn put_project(lab: &Lab) {
     let files = [
         ("Dockerfile", DOCKERFILE),
         ("index.html", "v1"),

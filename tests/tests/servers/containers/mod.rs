@@ -1,7 +1,7 @@
 //! Images and workers on booted servers, with Docker and podman from Debian's packages.
 
 mod adoption;
-mod dockerfile;
+pub(crate) mod dockerfile;
 mod gitlab;
 mod images;
 pub(crate) mod volumes;

@@ -62,7 +62,7 @@ pub(crate) fn from_laptop(system: System, more: &[&str]) -> Option<Lab> {
         Lab::start_with(system, ["laptop", "web1", "web2", "lb1"].iter().chain(more).copied())?;
     lab.set_up_laptop(&debian_package());
     lab["lb1"].output("systemctl start nginx");
-    typed(&lab, "baton init acme --with dev@web1,dev@web2 --witness dev@lb1", 0);
+    typed(&lab, "baton init acme --with dev@web1,dev@web2 --witness dev@lb1 >~/init.log", 0);
     Some(lab)
 }
 

@@ -113,11 +113,9 @@ fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
         typed(&lab, &format!("baton deploy --version {version}"), 0)
     };
 
-    let created = typed(
-        &lab,
-        "baton group create web --kind php --servers web1,web2 --port 8000 --persist wp-content/uploads --balancer lb1 --yes",
-        0,
-    );
+    let page = crate::guide::page("sites");
+    let [create] = baton_tests::guide::exact_steps(&page, "PHP");
+    let created = create.run_within(&lab, "{} --yes 2>&1").code(0).stdout;
     assert!(created.contains("users will miss files"), "{created}");
     open_site(&lab);
     assert!(!typed(&lab, "printf %s 'a $b;c' | baton env set DB_PASSWORD", 0).contains("warning"));

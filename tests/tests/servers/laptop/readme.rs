@@ -47,8 +47,8 @@ pub(crate) enum Python {
     OfServers,
 }
 
-/// Follows the section "Set it up".
-pub(crate) fn set_up(lab: &Lab, python: Python) {
+/// Writes the project, and gives `web1` its packages.
+pub(crate) fn put_django(lab: &Lab) {
     let laptop = &lab[LAPTOP];
     // The servers of a lab reach no index of packages. Debian 11 has the oldest Python.
     let wheels = tempfile::tempdir().unwrap();
@@ -59,13 +59,18 @@ pub(crate) fn set_up(lab: &Lab, python: Python) {
     run(Command::new("sh").args(["-c", &download]).current_dir(&wheels)).code(0);
     lab["web1"].copy_file(&wheels.path().join("all.tar"), "/srv/all.tar");
     lab["web1"].output(r"tar -C /srv -xf /srv/all.tar && chmod -R a+rX /srv/wheels && printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' >/etc/pip.conf");
-    lab.start_authority(90 * 24 * 3600);
-    lab.lead("shop.example", &["lb1"]);
     laptop.put_file("/tmp/settings", SETTINGS);
     say(laptop, PROJECT, 0);
     laptop.put_in_project("requirements.txt", REQUIREMENTS);
     laptop.put_in_project("shop/urls.py", &urls("os.environ['GREETING']"));
+}
 
+/// Follows the section "Set it up".
+pub(crate) fn set_up(lab: &Lab, python: Python) {
+    let laptop = &lab[LAPTOP];
+    put_django(lab);
+    lab.start_authority(90 * 24 * 3600);
+    lab.lead("shop.example", &["lb1"]);
     let setup = steps(README, "Set it up");
     assert_eq!(setup.iter().filter(|it| matches!(it, Step::Run { server: LAPTOP, .. })).count(), 5);
     let mut said = String::new();

@@ -1,4 +1,4 @@
-//! The page for a team that grows from two servers, word for word.
+//! A team that grows from two servers, and works on the servers themselves.
 
 use baton_tests::client::Client;
 use baton_tests::guide::{Step, all_steps};
@@ -7,7 +7,29 @@ use baton_tests::package::debian_package;
 
 use super::{add_to_haproxy, put_shop};
 
-const PAGE: &str = include_str!("../../../../docs/guide/two-to-twenty.md");
+const STEPS: &str = r#"```
+web1$ baton init acme --with web2 --witness lb1
+web1$ baton adopt shop.service -g web --persist uploads,.env --with web2
+lb1$ baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg
+web1$ baton guard -- systemctl restart shop
+web2$ baton guard -- systemctl restart shop
+web1$ baton deploy /srv/shop -g web --version v1
+web1$ baton deploy ./build -g web --version v2
+web1$ baton rollback -g web
+web1$ sed -i '/^\[groups.web\]/a group_env = true' /etc/baton/node.toml && systemctl reload baton
+web2$ sed -i '/^\[groups.web\]/a group_env = true' /etc/baton/node.toml && systemctl reload baton
+web1$ baton group create web --servers web1,web2 --port 8000
+web1$ baton env import -g web <.env.production
+web1$ baton key new github --service shop --deploy web
+web1$ sed -i '1i remote_listen = "0.0.0.0:7402"' /etc/baton/node.toml && systemctl reload baton
+web1$ ssh web2 cat /etc/baton/node.toml | ssh web3 'mkdir -p /etc/baton && cat >/etc/baton/node.toml'
+web1$ baton server add web3 -g web
+web1$ baton group set web --strategy canary --stages 5,100 --gates approval
+lb1$ baton lb haproxy -g web --apply /etc/haproxy/haproxy.cfg
+web1$ baton deploy ./build -g web --version v3
+web1$ baton rollout promote -g web
+web1$ baton rollout show -g web --wait
+```"#;
 
 const UNIT: &str = "[Service]\nWorkingDirectory=/srv/shop\nExecStart=node shop.js 8000\n[Install]\nWantedBy=multi-user.target\n";
 
@@ -36,7 +58,7 @@ fn a_team_goes_from_its_script_to_canaries_with_no_failed_request() {
     balancer.wait_for("systemctl start haproxy && curl -sf lb1");
     let client = Client::browse((balancer.address, 80).into(), 20);
 
-    for step in all_steps(PAGE) {
+    for step in all_steps(STEPS) {
         let Step::Run { command, .. } = step else { panic!("{step:?} is no command") };
         if let Some((_, version)) = command.split_once("./build -g web --version ") {
             put_shop(web, "/root/build", version);

@@ -1,0 +1,70 @@
+//! "From two servers to twenty", behind each balancer.
+
+use baton_tests::client::Client;
+use baton_tests::lab::Lab;
+use baton_tests::lab::laptop::LAPTOP;
+use baton_tests::package::debian_package;
+
+use super::{Reader, SHOP, await_deployment, commit, put_shop, served};
+use crate::groups::typed;
+use crate::shop::{assert_none_failed, within};
+
+const UNIT: &str = "[Service]\nWorkingDirectory=/srv/shop\nExecStart=/usr/bin/node shop.js 8000\n[Install]\nWantedBy=multi-user.target\n";
+
+/// Without retries, a balancer hides no restart that was not drained.
+const HAPROXY: &str = "frontend public\n bind :80\n default_backend shop\nbackend shop\n balance roundrobin\n retries 0\n \
+                       server web1 web1:8000 check\n server web2 web2:8000 check\n";
+const NGINX: &str = "upstream shop { server web1:8000; server web2:8000; }\n\
+                     server { listen 80 default_server; location / { proxy_pass http://shop; proxy_next_upstream off; } }\n";
+
+fn grow(balancer: &str, configuration: &str, redirection: &str) {
+    let Some(lab) = Lab::start([LAPTOP, "web1", "web2", "web3", "web4", "lb1"]) else { return };
+    lab.set_up_laptop(&debian_package());
+    for server in [&lab["web1"], &lab["web2"]] {
+        server.put_file("/etc/systemd/system/shop.service", UNIT);
+        server.put_file("/srv/shop/shop.js", SHOP);
+        server.output("cd /srv/shop && mkdir uploads && printf v1 >VERSION && echo A=1 >.env && systemctl enable --now shop");
+        server.wait_for("curl -sf localhost:8000");
+    }
+    lab["lb1"].put_file("/tmp/site", configuration);
+    lab["lb1"].output(&format!("cat /tmp/site {redirection} && systemctl start {balancer}"));
+    lab["lb1"].wait_for("curl -sf lb1");
+    put_shop(&lab);
+    let users = Client::browse((lab["lb1"].address, 80).into(), 20);
+
+    let mut reader = Reader::of(&lab, "two-to-twenty");
+    reader.through("adopt");
+    typed(&lab, "baton group set web --min-healthy 1s", 0);
+    commit(&lab, "v2");
+    reader.through("baton deploy");
+    assert_eq!(served(&lab, "lb1"), "v2");
+    reader.through("server add");
+    assert_eq!(served(&lab, "lb1 lb1/GREETING web4:8000/GREETING"), "v1hellohello");
+    commit(&lab, "v3");
+    reader.through("follow");
+    await_deployment(&lab);
+    assert_eq!(served(&lab, "lb1"), "v3");
+
+    let apply = reader.up_to("lb haproxy");
+    if balancer == "haproxy" {
+        apply.follow(&lab, 0);
+    }
+    commit(&lab, "v4");
+    within(180, "the canary", || {
+        lab["web1"].shell("baton status").stdout.contains("awaits your approval")
+    });
+    reader.up_to("rollout show").run(&lab);
+    reader.through("--wait");
+    assert_eq!(served(&lab, "lb1"), "v4");
+    assert_none_failed(users);
+}
+
+#[test]
+fn a_team_with_haproxy_grows_with_no_failed_request() {
+    grow("haproxy", HAPROXY, ">>/etc/haproxy/haproxy.cfg");
+}
+
+#[test]
+fn a_team_with_nginx_grows_with_no_failed_request() {
+    grow("nginx", NGINX, ">/etc/nginx/sites-enabled/default");
+}
