@@ -18,6 +18,12 @@ use crate::output::{done, print_line};
 /// Time for which a reload is awaited. systemd waits for 90 s.
 const RELOADS_WITHIN: Duration = Duration::from_secs(80);
 
+/// Keys that count only when a server joins, or by which commands find its daemon.
+const FIXED: [&str; 5] = ["name", "witness", "data_dir", "run_dir", "api_socket"];
+
+/// Words of the error for a value of the wrong type.
+const WRONG_TYPE: &str = ", and must be ";
+
 /// Subcommands of `baton config`.
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -133,6 +139,11 @@ async fn set(
 
 /// Returns the new text of the file, if a daemon accepts it.
 fn edited(old: &str, key: &str, value: Option<&str>) -> Result<String, String> {
+    if FIXED.contains(&key) {
+        return Err(format!(
+            "{key} cannot be changed while a server is in its mesh and its daemon runs"
+        ));
+    }
     let texts = match value {
         Some(value) => edit::with_value(old, key, value)?,
         None => vec![
@@ -142,12 +153,16 @@ fn edited(old: &str, key: &str, value: Option<&str>) -> Result<String, String> {
         ],
     };
     let read = texts.into_iter().map(|text| Config::of_text(&text).map(|config| (text, config)));
-    let (text, new) =
-        read.reduce(|first, next| first.or_else(|why| next.or(Err(why)))).ok_or("no value")??;
+    // The error for the type that the key takes says most.
+    let best = read.min_by_key(|it| it.as_ref().err().map(|why| why.contains(WRONG_TYPE)));
+    let (text, new) = best.ok_or("no value")??;
     if let Ok(old) = Config::of_text(old) {
         // A slip in the name of a group would create that group.
         if !old.groups.keys().eq(new.groups.keys()) {
             return Err("this would change the groups of the server. Check the name of the group: baton group list".to_owned());
+        }
+        if !old.balancer.groups().eq(new.balancer.groups()) {
+            return Err("this would change the groups of the balancer. To connect one: baton group create GROUP --balancer SERVER".to_owned());
         }
     }
     Ok(text)
@@ -185,9 +200,14 @@ mod tests {
         assert!(set("groups.web.vars.color", "a\"b").unwrap().contains("color = 'a\"b'"));
         assert!(set("bootstrap", "a:1, b:2").unwrap().contains("bootstrap = [\"a:1\", \"b:2\"]"));
         assert_eq!(edited(old, "zone", None).unwrap(), old.replace("zone = 'a' # rack\n", ""));
-        for (key, why) in
-            [("zoen", "zoen"), ("zone.a", "no key"), ("groups.wbe.group_env", "name of the group")]
-        {
+        assert!(!set("metrics_listen", "7405").unwrap_err().contains("quotes"));
+        for (key, why) in [
+            ("zoen", "zoen"),
+            ("zone.a", "no key"),
+            ("api_socket", "cannot be changed"),
+            ("balancer.nginx", "groups of the balancer"),
+            ("groups.wbe.group_env", "name of the group"),
+        ] {
             assert!(set(key, "true").unwrap_err().contains(why), "{key}");
         }
     }

@@ -128,6 +128,10 @@ async fn by_ssh(
         }
         told.extend(mesh.take::<Vec<String>>(Step::Succeed(succession)).await?);
     }
+    // Only its own disk knew what the dead server followed.
+    if !roles.serves.is_empty() || !roles.builds.is_empty() {
+        lines.push(format!("if the old {name} has deployed each push, that has ended. To go on: baton --ssh {host} follow SOURCE"));
+    }
     told.push(format!("{successor} has replaced the old {name}"));
     done(
         shared.output,
