@@ -45,8 +45,11 @@ pub async fn finish(
     if view.settings.domains.names.is_empty() {
         return Ok(lines);
     }
-    let is_awaited =
-        |name: &&String| !view.front.off.contains(name) && !view.front.unread.contains_key(*name);
+    // A balancer that was just set up has restarted its daemon, so the leader may not have heard of it yet.
+    let is_awaited = |name: &&String| {
+        new.iter().any(|it| it.as_str() == *name)
+            || !view.front.off.contains(name) && !view.front.unread.contains_key(*name)
+    };
     let awaited = Vec::from_iter(view.settings.balancers.iter().filter(is_awaited));
     // An earlier command may have ended between its order and the setup.
     for balancer in awaited

@@ -246,7 +246,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
             "/v1/offers" | "/v1/releases" => vec![&release],
             "/v1/plan" | "/v1/drafts" => vec![&to_db],
             "/v1/orders" => orders.iter().map(Vec::as_slice).collect(),
-            "/v1/rollouts/{group}" => vec![b""],
+            "/v1/rollouts/{group}" | "/v1/groups/{group}/sites" => vec![b""],
             other => panic!("the new call {other} needs a case here"),
         };
         let path = call.path.replace("{group}", "db");
