@@ -143,8 +143,8 @@ async fn check_socket(
     match known {
         Some(_) if known == new => Ok(()),
         Some(_) if reads_any => Err(Failed::refused(format!(
-            "this node reads the HAProxy at {own}, and {file} is for another one, at {socket}. A node reads only one \
-             HAProxy. Nothing was changed"
+            "baton is connected to the HAProxy at {own}, and {file} is for another one, at {socket}. baton connects to only one \
+             HAProxy on a server. Nothing was changed"
         ))),
         _ if reader::can_let_node_read(caller) => Ok(()),
         _ => Err(Failed::refused(format!(

@@ -33,7 +33,7 @@ pub fn can_let_node_read(caller: &Caller) -> bool {
 pub fn check_kind(view: &BalancerView, wanted: BalancerKind) -> Result<(), Failed> {
     let Some(other) = view.balancer.filter(|it| *it != wanted) else { return Ok(()) };
     Err(Failed::refused(format!(
-        "this node reads {} for {}, and can read only one balancer of a group. Remove the group under [balancer] in \
+        "baton is connected to this server's {} for {}, and a server can have only one balancer of a group. Remove the group under [balancer] in \
          {DEFAULT_CONFIG}, run `baton config reload`, and repeat this command",
         other.name(),
         view.group

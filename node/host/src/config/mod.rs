@@ -208,7 +208,7 @@ impl Config {
         let backends = BTreeMap::from_iter(layers.list("balancer.groups", backend)?);
         let of_nginx = |text: &str| match text.parse().map_err(say)? {
             group if backends.contains_key(&group) => Err(format!(
-                "{text} is in balancer.groups, too: a node reads one balancer of a group"
+                "{text} is in balancer.groups, too, and a server can have only one balancer of a group"
             )),
             group => Ok(group),
         };

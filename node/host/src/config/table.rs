@@ -245,8 +245,8 @@ pub const KEYS: &[Key] = &[
         default: Some(""),
         sample: "web,api=api_servers",
         doc: &[
-            "Groups whose servers are in the HAProxy beside this node, as group or group=backend. The node reads",
-            "HAProxy, and a permit closes only when HAProxy sends requests to the server again. In HAProxy, a",
+            "Groups whose servers are in the HAProxy beside this node, as group or group=backend. baton connects to",
+            "HAProxy, and a rollout goes on only when HAProxy sends requests to a restarted server again. In HAProxy, a",
             "server must have the name of its node. With group=backend+other, a drain also waits for the other backend.",
         ],
     },
