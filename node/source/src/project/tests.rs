@@ -359,6 +359,26 @@ fn wordpress_keeps_its_ignored_core_and_leaves_out_ignored_secrets() {
 }
 
 #[test]
+fn wordpress_releases_its_settings_only_if_they_take_the_secrets_from_variables() {
+    let password = "<?php define( 'DB_PASSWORD', getenv('DB_PASSWORD') );";
+    for (settings, is_released) in [
+        (format!("{password} define('AUTH_SALT', getenv('AUTH_SALT') ?: '');"), true),
+        (format!("{password} define('AUTH_SALT', 'secret');"), false),
+        (password.replace(") )", ") ?: 'secret')"), false),
+        ("<?php define('DB_PASSWORD', 'secret');".to_owned(), false),
+    ] {
+        let (_root, directory) = project(&[("wp-login.php", ""), ("wp-config.php", &settings)]);
+        let proposal = propose(&directory, None, Wanted::Best).unwrap();
+        write(&directory, &proposal).unwrap();
+        let excluded = baton_files::exclusions::Exclusions::of(&directory).unwrap();
+        assert_eq!(!excluded.covers_file("wp-config.php".as_ref()), is_released, "{settings}");
+        assert!(excluded.covers_file("wp-config.php.bak".as_ref()));
+        let commands = proposal.group_commands().concat();
+        assert_eq!(commands.contains("--persist wp-content/uploads "), is_released, "{commands}");
+    }
+}
+
+#[test]
 fn a_file_that_cannot_be_read_is_named_with_the_reason() {
     let (_root, directory) =
         project(&[("package.json", "{\n\"scripts\": {},\n}"), ("index.html", "")]);

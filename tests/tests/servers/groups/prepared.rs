@@ -77,8 +77,6 @@ define('WP_HTTP_BLOCK_EXTERNAL', true); define('DISABLE_WP_CRON', true);
 $table_prefix = 'wp_';
 require_once ABSPATH . 'wp-settings.php';";
 
-const WP_RELEASE: &str = "service = 'blog'\n[files]\n[ready]\nhttp = 'http://127.0.0.1:${port}/wp-login.php'\nstatus = [200, 302]\n";
-
 const WP_INSTALL: &str = "curl -s -d 'weblog_title=Shop&user_name=ann&admin_password=pw&admin_password2=pw&pw_weak=on&admin_email=ann@shop.example' \
     http://lb1/wp-admin/install.php?step=2";
 
@@ -104,7 +102,8 @@ fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
         0,
     );
     laptop.put_in_project("wp-config.php", WP_CONFIG);
-    laptop.put_in_project("baton.toml", WP_RELEASE);
+    assert!(typed(&lab, "baton new", 0).contains("--persist wp-content/uploads --balancer"));
+    typed(&lab, "echo 'status = [200, 302]' >>baton.toml", 0);
     let deploy = |version: &str| {
         laptop.put_in_project(
             "version.php",
