@@ -47,12 +47,18 @@ impl Lane {
 
     /// Takes the answer of the agent, and whether the port of the service has accepted a connection.
     pub fn observe(&mut self, answer: &Answer, accepts: bool) {
+        self.failures = match (accepts, self.wish()) {
+            (true, _) => 0,
+            (false, Some(_)) => self.failures.saturating_add(1),
+            // A server that is out returns only with a check that passes. After a quick restart, it would otherwise get users until
+            // its third failure, and that is enough to close its permit.
+            (false, None) => FAILURES_MAX,
+        };
         (self.advised, self.link) = match *answer {
             Answer::Up(weight) => (Some(weight), AgentLink::Works),
             Answer::Down => (None, AgentLink::Works),
             Answer::Nothing(link) => (self.advised, link),
         };
-        self.failures = if accepts { 0 } else { self.failures.saturating_add(1) };
     }
 
     /// Returns whether the agent has said last that the service drains. A machine that shuts down says that it is down.
@@ -141,6 +147,18 @@ mod tests {
         {
             lanes[failing].observe(&SILENCE, false);
             assert_eq!(used(&lanes), left);
+        }
+    }
+
+    #[test]
+    fn a_restarted_server_returns_only_with_a_check_that_passes() {
+        for out in [Answer::Up(Weight(0)), Answer::Down] {
+            let mut lanes = [Lane::resumed(Some(Weight::FULL)), Lane::resumed(Some(Weight::FULL))];
+            lanes[0].observe(&out, true);
+            for (accepts, wanted) in [(false, &[1][..]), (false, &[1]), (true, &[0, 1])] {
+                lanes[0].observe(&Answer::Up(Weight::FULL), accepts);
+                assert_eq!(used(&lanes), wanted);
+            }
         }
     }
 
