@@ -29,6 +29,9 @@ const PROVE_EVERY: Duration = Duration::from_secs(5);
 /// Time in which certbot replaces the links to a certificate.
 const RENEWED_WITHIN: Duration = Duration::from_secs(1);
 
+/// Time after the daemon's start for which certificates wait until the other balancers are known.
+const OTHERS_KNOWN_WITHIN: Duration = Duration::from_secs(15);
+
 /// Starts the loop on a thread of its own, because it waits for locks and for certbot.
 pub(crate) fn start(node: NodeHandle) -> std::io::Result<()> {
     let of_nginx = node.balancer.groups().filter(|(_, kind)| *kind == BalancerKind::Nginx);
@@ -88,6 +91,7 @@ impl Wish {
 struct Front {
     group: GroupName,
     keeper: Keeper,
+    started_at: Instant,
     /// Last order that the keeper knows of.
     asked_at: LogIndex,
     /// Last attempt to find each other balancer: the time, its addresses, and those at which its key has answered.
@@ -103,6 +107,7 @@ impl Front {
         Self {
             group: group.clone(),
             keeper,
+            started_at: Instant::now(),
             asked_at: LogIndex::default(),
             proofs: BTreeMap::new(),
             empty: None,
@@ -192,12 +197,18 @@ impl Front {
     ) -> Result<BTreeMap<Domain, Option<CertificateState>>, String> {
         let grant = Grant::load(&self.group)?;
         let is_changed = self.follow(node, grant.as_ref(), wish).await?;
+        // This loop stands still while certbot runs. A site without the other balancers would refuse their challenges for that long.
+        let knows_others = wish.is_some() && self.proofs.values().all(|(.., at)| !at.is_empty());
+        let awaits_others = !knows_others && self.started_at.elapsed() < OTHERS_KNOWN_WITHIN;
         let mut states = BTreeMap::new();
         for (grant, domain) in
             grant.iter().flat_map(|grant| grant.domains.names.iter().map(move |it| (grant, it)))
         {
             // nginx loads a new site first.
-            let state = if is_changed { None } else { self.keeper.step(grant, domain).await? };
+            let state = match is_changed || awaits_others {
+                true => None,
+                false => self.keeper.step(grant, domain).await?,
+            };
             states.insert(domain.clone(), state);
         }
         Ok(states)
