@@ -29,7 +29,7 @@ const PROVE_EVERY: Duration = Duration::from_secs(5);
 /// Time in which certbot replaces the links to a certificate.
 const RENEWED_WITHIN: Duration = Duration::from_secs(1);
 
-/// Time after the daemon's start for which certificates wait until the other balancers are known.
+/// Time for which certificates wait until the other balancers are known.
 const OTHERS_KNOWN_WITHIN: Duration = Duration::from_secs(15);
 
 /// Starts the loop on a thread of its own, because it waits for locks and for certbot.
@@ -91,7 +91,8 @@ impl Wish {
 struct Front {
     group: GroupName,
     keeper: Keeper,
-    started_at: Instant,
+    /// Time since which the site has a grant, and the other balancers are not all known.
+    lacks_others_since: Option<Instant>,
     /// Last order that the keeper knows of.
     asked_at: LogIndex,
     /// Last attempt to find each other balancer: the time, its addresses, and those at which its key has answered.
@@ -107,7 +108,7 @@ impl Front {
         Self {
             group: group.clone(),
             keeper,
-            started_at: Instant::now(),
+            lacks_others_since: None,
             asked_at: LogIndex::default(),
             proofs: BTreeMap::new(),
             empty: None,
@@ -199,7 +200,9 @@ impl Front {
         let is_changed = self.follow(node, grant.as_ref(), wish).await?;
         // This loop stands still while certbot runs. A site without the other balancers would refuse their challenges for that long.
         let knows_others = wish.is_some() && self.proofs.values().all(|(.., at)| !at.is_empty());
-        let awaits_others = !knows_others && self.started_at.elapsed() < OTHERS_KNOWN_WITHIN;
+        let since = self.lacks_others_since.unwrap_or_else(Instant::now);
+        self.lacks_others_since = (grant.is_some() && !knows_others).then_some(since);
+        let awaits_others = !knows_others && since.elapsed() < OTHERS_KNOWN_WITHIN;
         let mut states = BTreeMap::new();
         for (grant, domain) in
             grant.iter().flat_map(|grant| grant.domains.names.iter().map(move |it| (grant, it)))
