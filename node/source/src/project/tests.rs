@@ -359,19 +359,22 @@ fn wordpress_keeps_its_ignored_core_and_leaves_out_ignored_secrets() {
 }
 
 #[test]
-fn wordpress_releases_its_settings_only_if_they_take_the_secrets_from_variables() {
-    let password = "<?php define( 'DB_PASSWORD', getenv('DB_PASSWORD') );";
-    for (settings, is_released) in [
-        (format!("{password} define('AUTH_SALT', getenv('AUTH_SALT') ?: '');"), true),
-        (format!("{password} define('AUTH_SALT', 'secret');"), false),
-        (password.replace(") )", ") ?: 'secret')"), false),
-        ("<?php define('DB_PASSWORD', 'secret');".to_owned(), false),
+fn wordpress_releases_its_settings_only_if_git_has_them_and_the_password_is_a_variable() {
+    let variable = "<?php define( 'DB_PASSWORD', getenv('DB_PASSWORD') );";
+    for (settings, script, is_released) in [
+        (variable, "git init -q; git add .", true),
+        (variable, "git init -q; git add .; echo wp-config.php >.gitignore", true),
+        (variable, "git init -q; echo wp-config.php >.gitignore; git add .", false),
+        (variable, "true", false),
+        ("<?php define('DB_PASSWORD', 'secret');", "git init -q; git add .", false),
     ] {
-        let (_root, directory) = project(&[("wp-login.php", ""), ("wp-config.php", &settings)]);
+        let (_root, directory) = project(&[("wp-login.php", ""), ("wp-config.php", settings)]);
+        let mut shell = std::process::Command::new("sh");
+        assert!(shell.args(["-ec", script]).current_dir(&directory).status().unwrap().success());
         let proposal = propose(&directory, None, Wanted::Best).unwrap();
         write(&directory, &proposal).unwrap();
         let excluded = baton_files::exclusions::Exclusions::of(&directory).unwrap();
-        assert_eq!(!excluded.covers_file("wp-config.php".as_ref()), is_released, "{settings}");
+        assert_eq!(!excluded.covers_file("wp-config.php".as_ref()), is_released, "{script}");
         assert!(excluded.covers_file("wp-config.php.bak".as_ref()));
         let commands = proposal.group_commands().concat();
         assert_eq!(commands.contains("--persist wp-content/uploads "), is_released, "{commands}");

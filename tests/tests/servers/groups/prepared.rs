@@ -102,6 +102,7 @@ fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
         0,
     );
     laptop.put_in_project("wp-config.php", WP_CONFIG);
+    typed(&lab, "git init -q && git add wp-config.php", 0);
     assert!(typed(&lab, "baton new", 0).contains("--persist wp-content/uploads --balancer"));
     typed(&lab, "echo 'status = [200, 302]' >>baton.toml", 0);
     let deploy = |version: &str| {
