@@ -1,4 +1,4 @@
-//! Today's names of commands, and the manual's words, in texts of the replicated state.
+//! Today's names of commands, and the manual's words, in texts of the replicated state and in fixed values of JSON fields.
 //!
 //! Members of all versions must store the same words for a refusal or a pause, so these texts keep the first names of commands. Those
 //! still work, but no help lists them.
@@ -20,6 +20,8 @@ const RENAMED: &[(&str, &str)] = &[
     ("To admit one:", "To allow one:"),
     ("the order that raises the level", "the command that turns the new features on"),
     ("no node reads one for", "baton is not connected to one for"),
+    ("no node reads its balancer", "baton is not connected to its balancer"),
+    ("the mesh is below level 4", "the features of baton 0.4 (level 4) are not turned on"),
 ];
 
 /// Returns the text as people get it.

@@ -82,7 +82,8 @@ impl Status {
         let groups = self
             .groups
             .iter()
-            .filter_map(|it| Some(format!("{} ({})", it.name, it.blind_spot.as_ref()?)));
+            .filter_map(|it| Some(format!("{} ({})", it.name, it.blind_spot.as_ref()?)))
+            .map(crate::command_names::with_todays_names);
         let groups: Vec<_> = groups.collect();
         (!groups.is_empty())
             .then(|| format!("baton cannot see whether requests fail in {}", named(&groups)))

@@ -20,6 +20,8 @@ use baton_protocol::time::Instant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::command_names::with_todays_names;
+
 /// Seconds for which the requests of a group are shown.
 const RECENT_SECONDS: u64 = 60;
 
@@ -168,10 +170,11 @@ fn versions(
 }
 
 /// Says why baton would not notice failed requests in a group. `is_counted` says whether a balancer counts them.
+/// Scripts compare these values of a JSON field, so only people get other words.
 pub(super) fn blind_spot(fleet: &Fleet, group: &Group, is_counted: bool) -> Option<&'static str> {
     let reasons = [
-        (group.watchers.is_empty(), "baton is not connected to its balancer"),
-        (fleet.level() < Level::FOURTH, "the features of baton 0.4 (level 4) are not turned on"),
+        (group.watchers.is_empty(), "no node reads its balancer"),
+        (fleet.level() < Level::FOURTH, "the mesh is below level 4"),
         (group.policy.error_guard_off, "its error guard is off"),
         (!is_counted, "its balancer counts no HTTP answers"),
     ];
@@ -238,7 +241,7 @@ pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Opti
         _ => not_judged(&format!(
             "in {}, {}",
             rollout.group,
-            blind_spot(fleet, group, record.is_none())?
+            with_todays_names(blind_spot(fleet, group, record.is_none())?)
         )),
     };
     let is_clean =

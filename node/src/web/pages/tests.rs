@@ -94,9 +94,9 @@ fn a_promotion_during_the_watch_is_named_so() {
 fn only_a_mesh_that_is_seen_to_be_well_is_green() {
     let mut overview = canary(json!({}));
     assert_has(&shown("/", &overview), &["verdict good", ">All is well<"]);
-    overview.status.groups[0].blind_spot =
-        Some("baton is not connected to its balancer".to_owned());
+    overview.status.groups[0].blind_spot = Some("no node reads its balancer".to_owned());
     assert_has(&shown("/", &overview), &["verdict partly", "as far as baton can see"]);
+    assert!(overview.status.unseen().unwrap().contains("baton is not connected to its balancer"));
     let back = canary(json!({"goes_back": true, "left_behind": ["web3"]}));
     assert_has(&shown("/", &back), &["verdict back", "rollback under way", "No answer from web3"]);
 }
