@@ -298,10 +298,16 @@ impl Node {
         let total = voters.voters.len();
         let here = |node: &&NodeId| **node == self.config.node || self.sessions.is_member(**node);
         let reached = voters.voters.values().filter(here).count();
-        format!(
-            "this server reaches {reached} of {total} voters and needs {}; see baton status",
-            total / 2 + 1
-        )
+        let needed = total / 2 + 1;
+        // A daemon that hangs keeps its connections for a while.
+        match reached < needed {
+            true => format!(
+                "this server reaches {reached} of {total} voters and needs {needed}; see baton status"
+            ),
+            false => format!(
+                "this server is connected to {reached} of {total} voters, but fewer than {needed} have agreed in time; see baton status"
+            ),
+        }
     }
 }
 
