@@ -3,6 +3,7 @@
 use core::cmp::Ordering;
 use core::fmt;
 use core::str::FromStr;
+use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use schemars::JsonSchema;
@@ -34,9 +35,15 @@ pub enum IdError {
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, JsonSchema)]
         #[serde(try_from = "String", into = "String")]
-        pub struct $name(String);
+        pub struct $name(Arc<str>);
+
+        impl Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(&self.0)
+            }
+        }
 
         impl $name {
             /// Returns the name as text.
@@ -49,7 +56,7 @@ macro_rules! name {
             type Err = IdError;
 
             fn from_str(text: &str) -> Result<Self, IdError> {
-                is_name(text).then(|| Self(text.to_owned())).ok_or_else(|| IdError::Name(text.to_owned()))
+                is_name(text).then(|| Self(text.into())).ok_or_else(|| IdError::Name(text.to_owned()))
             }
         }
 
@@ -63,7 +70,7 @@ macro_rules! name {
 
         impl From<$name> for String {
             fn from(name: $name) -> Self {
-                name.0
+                name.as_str().to_owned()
             }
         }
 
@@ -130,13 +137,18 @@ macro_rules! bytes32 {
         // Same order as that of the bytes. Comparing the first eight bytes as one number is faster: keys and
         // hashes nearly always differ there, and most lookups of a node are in maps of them.
         impl Ord for $name {
+            #[inline]
             fn cmp(&self, other: &Self) -> Ordering {
                 let first = |id: &Self| id.0.first_chunk().map(|first| u64::from_be_bytes(*first));
-                first(self).cmp(&first(other)).then_with(|| self.0.cmp(&other.0))
+                first(self).cmp(&first(other)).then_with(|| match self == other {
+                    true => Ordering::Equal,
+                    false => self.0.cmp(&other.0),
+                })
             }
         }
 
         impl PartialOrd for $name {
+            #[inline]
             fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
                 Some(self.cmp(other))
             }

@@ -64,6 +64,7 @@ impl fmt::Debug for Instant {
 pub struct UnixTime(pub u64);
 
 /// Returns the earlier of two timeouts, where `None` means never.
+#[inline]
 pub fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),

@@ -83,9 +83,10 @@ impl Trace {
             return;
         }
         let time = now.as_micros().to_le_bytes();
-        let step = [time.as_slice(), &[kind], hosts].concat();
-        self.steps.add(&step);
-        self.all.add(&step);
+        for part in [time.as_slice(), &[kind], hosts] {
+            self.steps.add(part);
+            self.all.add(part);
+        }
         self.all.add(content);
     }
 

@@ -107,6 +107,7 @@ impl RequestCount {
 impl Add for RequestCount {
     type Output = Self;
 
+    #[inline]
     fn add(self, other: Self) -> Self {
         let served = self.served.saturating_add(other.served);
         let refused = self.refused.saturating_add(other.refused);

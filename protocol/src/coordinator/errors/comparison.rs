@@ -80,8 +80,10 @@ impl Comparison<'_> {
     pub fn run(self) -> Compared {
         let mut found = self.by_failures();
         let (new, old) = (self.total(self.release, self.from), self.total(self.previous, 0));
+        let beside = self.total(self.previous, self.from);
         for symptom in Symptom::ALL {
-            let other = (found.certainty() < Certainty::Worse).then(|| self.by_symptom(symptom));
+            let other = (found.certainty() < Certainty::Worse)
+                .then(|| self.by_symptom(symptom, [new, beside]));
             if let Some(other) = other.flatten().filter(|it| it.certainty() > found.certainty()) {
                 found = Compared { symptom: Some(symptom), ..other };
             }
@@ -95,18 +97,16 @@ impl Comparison<'_> {
         self.history.warm((release, from), 0, from)
     }
 
-    /// Compares the releases with a symptom as a failure, if it prevails.
-    fn by_symptom(self, symptom: Symptom) -> Option<Compared> {
+    /// Compares the releases with a symptom as a failure, if it prevails. The counts are those of both since the first second.
+    fn by_symptom(self, symptom: Symptom, [new, beside]: [RequestCount; 2]) -> Option<Compared> {
         let (history, since) = (self.history, (self.release, self.from));
-        let beside = self.total(self.previous, self.from);
         let (usual, last) = (self.before + beside, history.last_second(self.release)?);
         let counts = match symptom {
             Symptom::Refused => !mutant::active(Mutant::RefusalsIgnored),
             Symptom::Redirected => !self.redirects_are_meant,
             // HAProxy takes long polls for unanswered while their number grows. So it did on the previous release, during the drain.
             Symptom::Unanswered => {
-                self.total(self.release, self.from).details.unanswered / 2
-                    >= beside.details.unanswered
+                new.details.unanswered / 2 >= beside.details.unanswered
                     && !mutant::active(Mutant::HangsIgnored)
             }
             Symptom::Slow => true,

@@ -210,12 +210,11 @@ impl RequestHistory {
     /// Returns the requests of the chosen instances together, from the second `from` on.
     pub fn series(&self, from: Second, is_chosen: impl Fn(NodeId, ReleaseId) -> bool) -> Series {
         let chosen = self.instances.keys().filter(|(node, release)| is_chosen(*node, *release));
-        let mut all = Vec::from_iter(chosen.flat_map(|it| self.seconds(*it, from)));
-        all.sort_by_key(|(second, _)| *second);
-        let seconds = all.chunk_by(|a, b| a.0 == b.0);
-        seconds
-            .filter_map(|same| Some((same.first()?.0, same.iter().map(|(_, it)| *it).sum())))
-            .collect()
+        let mut all = Series::new();
+        for (second, count) in chosen.flat_map(|it| self.seconds(*it, from)) {
+            *all.entry(second).or_default() += count;
+        }
+        all
     }
 }
 
