@@ -265,7 +265,9 @@ impl Launcher {
         let linking = linking(launch);
         self.shows_releases(launch).then_some(move || {
             let shown = match anew || !directory.shows(release) {
-                true => directory.show(release, &tree, linking),
+                true => directory
+                    .show(release, &tree, linking)
+                    .map(|()| directory.delete_old_later(&tree)),
                 false => directory.link(linking),
             };
             shown.map_err(directory.failed())

@@ -22,31 +22,43 @@ const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags
 
 impl Store {
     /// Gives each of two releases the static files of the other, in the directories that `new` names. A release keeps its own
-    /// file if both have the same name.
+    /// file if both have the same name. Returns those of the two that lack any such file by themselves.
     ///
     /// # Errors
     /// A release is not staged, or a link cannot be made.
-    pub fn share_assets(&self, old: ReleaseId, new: ReleaseId) -> Result<(), StoreError> {
+    pub fn share_assets(
+        &self,
+        old: ReleaseId,
+        new: ReleaseId,
+    ) -> Result<Vec<ReleaseId>, StoreError> {
         let manifest = self.manifest(new)?;
         let directories = manifest.service().map(|spec| spec.assets.as_slice()).unwrap_or_default();
-        self.link_assets(directories, old, new)?;
-        self.link_assets(directories, new, old)?;
-        [old, new].into_iter().try_for_each(|release| self.refresh_mountable(release))
+        let mut grown = Vec::new();
+        for (from, to) in [(old, new), (new, old)] {
+            if self.link_assets(directories, from, to)? {
+                self.refresh_mountable(to)?;
+                grown.push(to);
+            }
+        }
+        Ok(grown)
     }
 
-    /// Links only files of the manifest. Otherwise each release would pass on those of all earlier ones.
+    /// Links only files of the manifest. Otherwise each release would pass on those of all earlier ones. Returns whether `to` lacks any.
     fn link_assets(
         &self,
         directories: &[SafePath],
         from: ReleaseId,
         to: ReleaseId,
-    ) -> Result<(), StoreError> {
+    ) -> Result<bool, StoreError> {
         let (source, target, manifest) = (self.tree(from)?, self.tree(to)?, self.manifest(from)?);
-        for entry in manifest.entries().iter().filter(|entry| is_asset(directories, entry)) {
+        let (own, assets) =
+            (self.manifest(to)?, manifest.entries().iter().filter(|it| is_asset(directories, it)));
+        let lacking = Vec::from_iter(assets.filter(|it| own.get(it.path.as_str()).is_none()));
+        for entry in &lacking {
             link(&source, &target, &entry.path)
                 .at("add the static file", &in_tree(&target, &entry.path))?;
         }
-        Ok(())
+        Ok(!lacking.is_empty())
     }
 }
 

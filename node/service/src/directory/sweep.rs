@@ -12,7 +12,7 @@ use super::home::{Reason, is_same_file};
 use super::record::{Content, Record, content_of, key, walk};
 use super::site::{LOCK, NEW_RECORD, Site, View};
 use super::switch::{LINKING, VIEWS_KEPT};
-use super::{CURRENT, NEW, OWN, database, step};
+use super::{CURRENT, Directory, NEW, OWN, database, step};
 use baton_host::store::tree_beside;
 
 /// Moment of a switch at which the views are tidied.
@@ -20,7 +20,28 @@ use baton_host::store::tree_beside;
 pub(super) enum Moment {
     /// The new view may need the room of an old one. Only views that go, or may return to service, are looked at.
     Before,
+    /// The new view is in service, and a person waits. Edits are kept and named, and nothing is deleted.
     After,
+    /// Nobody waits any more. Only views that go are looked at.
+    Later,
+}
+
+impl Directory {
+    /// Deletes the oldest views on a thread of its own. The next switch takes up what a crash leaves.
+    pub(crate) fn delete_old_later(&self, tree: &Path) {
+        let (directory, tree) = (self.clone(), tree.to_owned());
+        std::thread::spawn(move || directory.delete_old(&tree));
+    }
+
+    /// Deletes the oldest views. `tree` is that of any release of the service.
+    pub(super) fn delete_old(&self, tree: &Path) {
+        if self.shown().is_some()
+            && let Ok(site) = self.site()
+            && let Some(current) = site.current()
+        {
+            site.tidy(current, tree, Moment::Later);
+        }
+    }
 }
 
 impl Site<'_> {
@@ -34,14 +55,20 @@ impl Site<'_> {
         for view in views.iter().filter(|it| Some(**it) != self.current()) {
             let goes = surplus > 0 && Some(view) != donor;
             surplus -= usize::from(goes);
-            if moment == Moment::Before && !goes && Some(view) != donor {
+            let matters = match moment {
+                Moment::Before => goes || Some(view) == donor,
+                Moment::After => true,
+                Moment::Later => goes,
+            };
+            if !matters {
                 continue;
             }
             let swept = self.sweep(*view, Some(tree), next.number, &mut edited);
-            let done = swept.and_then(|record| match record.filter(|_| goes) {
-                Some(record) => self.delete(*view, &record),
-                None => Ok(()),
-            });
+            let done =
+                swept.and_then(|record| match record.filter(|_| goes && moment != Moment::After) {
+                    Some(record) => self.delete(*view, &record),
+                    None => Ok(()),
+                });
             self.warn(&format!("the earlier copy {} stays", view.number), done);
         }
         self.tell_kept(Reason::Edited, &edited);

@@ -18,7 +18,7 @@ pub(super) const VIEWS_KEPT: usize = 4;
 pub(super) const LINKING: &str = "linking";
 
 impl Directory {
-    /// Shows the files in `tree`, durably and in one step.
+    /// Shows the files in `tree`, durably and in one step. [`Self::delete_old_later`] should follow.
     pub(crate) fn show(&self, release: ReleaseId, tree: &Path, linking: Linking) -> io::Result<()> {
         let site = self.site()?;
         site.restore()?;

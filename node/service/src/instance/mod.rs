@@ -285,13 +285,15 @@ impl<S: Supervisor> Service<S> {
         if let Some(running) =
             self.running.as_ref().filter(|_| self.setup.launcher.directory().has_views())
         {
-            let mut shared = shared.await;
-            if shared.is_ok() && self.is_active {
-                shared = self.show(running, true).await;
-            }
+            let shared = match shared.await {
+                Ok(grown) if grown.contains(&running.release) && self.is_active => {
+                    self.show(running, true).await
+                }
+                shared => shared.map(drop),
+            };
             return self.tell(ServiceEvent::AssetsShared(new, shared)).await;
         }
-        self.tell_later(async move { ServiceEvent::AssetsShared(new, shared.await) });
+        self.tell_later(async move { ServiceEvent::AssetsShared(new, shared.await.map(drop)) });
     }
 
     /// Drafts the view of a release in the background, so that the probes go on.
@@ -313,9 +315,12 @@ impl<S: Supervisor> Service<S> {
     }
 
     /// Changes the store on a thread that may block.
-    fn with_store<F>(&self, change: F) -> impl Future<Output = Result<(), String>> + use<S, F>
+    fn with_store<T: Send + 'static, F>(
+        &self,
+        change: F,
+    ) -> impl Future<Output = Result<T, String>> + use<S, T, F>
     where
-        F: FnOnce(&Store) -> Result<(), StoreError> + Send + 'static,
+        F: FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
     {
         let store = Arc::clone(&self.setup.launcher.store);
         let changed = tokio::task::spawn_blocking(move || change(&store));

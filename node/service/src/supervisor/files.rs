@@ -130,6 +130,7 @@ impl<S: Supervisor> FilesSupervisor<S> {
             launcher.separate_databases().map(|in_use| directory.tell_in_use(&in_use))
         })
         .await?;
+        self.launcher.directory_for(&launch).delete_old_later(&launch.tree);
         self.note_shown(release);
         self.processes.follow_files(&launch).await?;
         for unit in &self.launcher.config.reload {

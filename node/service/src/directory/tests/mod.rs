@@ -51,6 +51,7 @@ impl Server {
             self.write(&format!("{version}/logo"), "logo");
         }
         self.directory.show(release, &tree, linking).unwrap();
+        self.directory.delete_old(&tree);
         assert_eq!(self.directory.shown(), Some(release));
         for file in ["shop/index", "shop/public/app.css"] {
             assert_eq!(self.read(file).as_ref(), Some(&version), "{file} by {linking:?}");

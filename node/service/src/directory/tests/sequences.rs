@@ -116,6 +116,7 @@ impl Run {
             None,
         )?;
         directory.show(release, &tree, self.linking).map_err(directory.failed())?;
+        directory.delete_old(&tree);
         directory.separate_databases(None).map(drop)
     }
 
