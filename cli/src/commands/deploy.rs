@@ -62,6 +62,9 @@ pub struct Arguments {
     /// Run the [build] of the directory's baton.toml first, in a copy with the files that git tracks or would add. Not with --remote.
     #[arg(long, conflicts_with_all = ["image", "asset"])]
     build: bool,
+    /// Like --build, but take nothing from earlier builds: install the runtimes and the dependencies anew, or use no layers of the cache.
+    #[arg(long, conflicts_with_all = ["image", "asset"])]
+    clean_build: bool,
     /// Deploy also in a freeze window. The audit log records this. Not with --remote.
     #[arg(long)]
     ignore_freeze: bool,
@@ -92,7 +95,7 @@ impl Arguments {
             && image.image.is_none()
             && asset.asset.is_none()
             && !relay::is_relayed();
-        let builds = (is_project && present_project_builds()?) || self.build;
+        let builds = (is_project && present_project_builds()?) || self.build || self.clean_build;
         Ok(Files {
             what: self.what.clone().unwrap_or_else(|| ".".to_owned()),
             asset,
@@ -137,6 +140,7 @@ impl Arguments {
             asset,
             image,
             builds,
+            is_clean: self.clean_build,
             typed: relay::typed(),
             no_error_guard: self.no_error_guard,
             queue: self.queue.then_some(self.timeout),

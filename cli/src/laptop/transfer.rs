@@ -102,17 +102,23 @@ fn builder_of(
 
 /// Uploads files, and returns the typed command for them.
 pub fn upload(shared: &Shared, server: &Remote, source: Source) -> Result<Relay, Failed> {
-    let upload = tokio::task::block_in_place(|| Upload::of(&source))?;
+    let caller = shared.caller();
+    let upload =
+        tokio::task::block_in_place(|| caller.step("reading the files", || Upload::of(&source)))?;
     let (input, sending) = io::pipe().map_err(Failed::error)?;
     let script = format!("exec {}", Relay::new(["receive"]).line());
     let mut running = server.start(&script, Input::File(OwnedFd::from(input).into()))?;
     let answers =
         BufReader::new(running.stdout.take().ok_or_else(|| Failed::error("ssh has no output"))?);
-    let meter = shared.caller().console.meter();
+    let meter = caller.console.meter();
+    let has_bar = meter.is_some();
     let progress =
         move |done, all| meter.iter().for_each(|it| it.show(done, all, "bytes uploaded"));
+    let send = || upload.send(BufWriter::new(sending), answers, progress);
     let sent =
-        tokio::task::block_in_place(|| upload.send(BufWriter::new(sending), answers, progress));
+        tokio::task::block_in_place(
+            || if has_bar { send() } else { caller.step("uploading", send) },
+        );
     let output = running.wait_with_output().map_err(Failed::error)?;
     server.check_connection(output.status)?;
     let ended = Ended::of(&output);

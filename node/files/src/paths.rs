@@ -4,6 +4,9 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
 
+/// Directory with the runtimes and dependencies that are installed for the builds of each group. No group has a + in its name.
+pub const INSTALLED: &str = "/var/cache/baton/+installed";
+
 /// Data directory of the daemon's package.
 pub const DATA_DIR: &str = "/var/lib/baton";
 

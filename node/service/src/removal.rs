@@ -45,7 +45,9 @@ impl Removal<'_> {
         if systemd::runs_this_process() {
             remove_units(self.group).await?;
             // Most servers have built nothing.
-            let _ = std::fs::remove_dir_all(Path::new(BUILD_CACHES).join(self.group.as_str()));
+            for caches in [BUILD_CACHES, baton_files::paths::INSTALLED] {
+                let _ = std::fs::remove_dir_all(Path::new(caches).join(self.group.as_str()));
+            }
         }
         let instances = Slot::BOTH.map(|slot| slot.of(self.group));
         let states = instances.each_ref().map(|it| state_dir(self.run_dir, it));

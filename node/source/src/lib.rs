@@ -111,7 +111,7 @@ impl Source {
         if self.is_commit || !self.path.is_dir() {
             return Ok(());
         }
-        let mut warnings = contents::check(&self.path)?;
+        let mut warnings = caller.step("checking the files", || contents::check(&self.path))?;
         let lacking = git::lacking(&self.path);
         warnings.extend((!lacking.is_empty()).then(|| {
             format!(
@@ -221,7 +221,9 @@ impl Source {
         let path = checkout.path().join("files");
         let refused = |error| Failed::refused(format!("{shown}: {error}"));
         let files = working_copy::WorkingCopy::of(&source.path).map_err(refused)?;
-        files.copy(&path, &member.join(SERVICE_FILE)).map_err(refused)?;
+        caller
+            .step("copying the project", || files.copy(&path, &member.join(SERVICE_FILE)))
+            .map_err(refused)?;
         if git::is_refused(&source.path) {
             caller.console.warn(&format!(
                 "warning: git is missing, or refuses {shown}, so the build gets no file that .gitignore names, not even a tracked one"

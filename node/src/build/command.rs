@@ -20,18 +20,14 @@ use baton_host::user;
 /// Directory of the files that stay for the next build, below `/var/cache`.
 const CACHE: &str = "baton";
 
-/// Script around the build.
+/// Script around each step. systemd counts an end by SIGTERM as a success, and the trap makes it a failure.
+const SCRIPT: &str = r#"exec 2>&1; trap 'exit 143' TERM; "$@" || exit"#;
+
+/// End of that script for the last step.
 ///
 /// A release has no links to files outside of it. A virtual environment has one to the system's Python, so such links become
-/// copies. The build's own user makes them, because root must not follow a link of the build. systemd counts an end by SIGTERM
-/// as a success, and the trap makes it a failure.
-const SCRIPT: [&str; 4] = [
-    "/bin/sh",
-    "-c",
-    r#"exec 2>&1; trap 'exit 143' TERM; "$@" || exit
-find . -type l -lname '/*' -xtype f -exec sh -c 'cp "$1" "$1~" && mv -f "$1~" "$1"' sh {} \;"#,
-    "sh",
-];
+/// copies. The build's own user makes them, because root must not follow a link of the build.
+const COPY_LINKED: &str = r#"find . -type l -lname '/*' -xtype f -exec sh -c 'cp "$1" "$1~" && mv -f "$1~" "$1"' sh {} \;"#;
 
 /// Restrictions of a build.
 const SETTINGS: [&str; 15] = [
@@ -53,59 +49,102 @@ const SETTINGS: [&str; 15] = [
     "Environment=LANG=C.UTF-8",
 ];
 
-/// Runs the command of a build until it ends. It sees its files at `directory`. Returns the exact versions of its `tools`.
-pub(super) async fn run(
-    caller: &Caller,
-    job: &Job<'_>,
-    directory: &Path,
-    command: &[String],
-    tools: &BTreeMap<Tool, String>,
-) -> Result<BTreeMap<String, String>, Failed> {
-    let wrapper = runtime::wrapper(caller, tools, directory, &job.values()?).await?;
-    let user = user::of_builds(job.group.as_str());
-    user::ensure(&user).map_err(|error| Failed::error(format!("the user {user}: {error}")))?;
-    give(job.checkout, &user)?;
-    let mut settings = Vec::from_iter(SETTINGS.map(str::to_owned));
-    settings.extend(own_settings(caller, job, directory));
-    settings.extend(job.commit.map(|commit| format!("Environment=BATON_COMMIT={commit}")));
-    settings.extend(job.variables_file().map(|file| format!("EnvironmentFile={}", file.display())));
-    let words = Vec::from_iter(
-        SCRIPT.map(str::to_owned).into_iter().chain(wrapper).chain(command.to_vec()),
-    );
-    let mut versions = BTreeMap::new();
-    let ran =
-        unit::run(caller, job, &settings, &words, |line| runtime::note(line, tools, &mut versions));
-    ran.await.map_err(|it| runtime::with_advice(it, &versions))?;
-    Ok(versions)
+/// Step of a build.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The runtimes and the dependencies. Later versions take the result, so this step is told none.
+    Install,
+    Build,
 }
 
-/// Returns the settings that differ from build to build.
-fn own_settings(caller: &Caller, job: &Job<'_>, directory: &Path) -> [String; 10] {
-    let Job { group, checkout, version, .. } = job;
-    let (checkout, directory) = (checkout.display(), directory.display());
-    [
-        format!("User={}", user::of_builds(group.as_str())),
-        // pip, npm, cargo and others keep their downloads in the home directory.
-        format!("CacheDirectory={CACHE}/{group}"),
-        format!("Environment=HOME=/var/cache/{CACHE}/{group}"),
-        // Before version 19, Java takes the home from the user's entry, which has none. Maven and Gradle write there.
-        format!("Environment=JAVA_TOOL_OPTIONS=-Duser.home=/var/cache/{CACHE}/{group}"),
-        // Python then writes bytecode that stays valid on other servers, where the files have other times.
-        format!("Environment=SOURCE_DATE_EPOCH={}", since_1970().as_secs()),
-        format!("Environment=BATON_VERSION={version}"),
-        format!("InaccessiblePaths=-{}", caller.socket.display()),
-        format!("TemporaryFileSystem={}:ro", caller.data_dir.display()),
-        format!("BindPaths={checkout}:{directory}"),
-        format!("WorkingDirectory={directory}"),
-    ]
+/// Surroundings in which the steps of a build run.
+pub(super) struct Shell<'a> {
+    pub(super) caller: &'a Caller,
+    pub(super) job: &'a Job<'a>,
+    /// Place at which each step sees its files.
+    pub(super) directory: &'a Path,
+    pub(super) user: String,
+    pub(super) runtimes: Option<runtime::Wrapper>,
+    tools: &'a BTreeMap<Tool, String>,
 }
 
-/// Gives the files to a user. Nobody else could reach them so far, so no link can take the place of a directory meanwhile.
-fn give(checkout: &Path, user: &str) -> Result<(), Failed> {
-    let given = Command::new("chown").args(["-hR", &format!("{user}:")]).arg(checkout).output();
-    let given = given.map_err(|error| Failed::error(format!("chown: {error}")))?;
-    let failed = || Failed::error(String::from_utf8_lossy(&given.stderr).trim());
-    given.status.success().then_some(()).ok_or_else(failed)
+impl<'a> Shell<'a> {
+    /// Makes the user of the build, and gives the sources to it.
+    pub(super) async fn new(
+        caller: &'a Caller,
+        job: &'a Job<'a>,
+        directory: &'a Path,
+        tools: &'a BTreeMap<Tool, String>,
+    ) -> Result<Self, Failed> {
+        let runtimes = runtime::wrapper(caller, tools, directory, &job.values()?).await?;
+        let user = user::of_builds(job.group.as_str());
+        user::ensure(&user).map_err(|error| Failed::error(format!("the user {user}: {error}")))?;
+        let shell = Self { caller, job, directory, user, runtimes, tools };
+        shell.give(job.checkout).map(|()| shell)
+    }
+
+    /// Returns the home directory, in which pip, npm, cargo and others keep their downloads.
+    pub(super) fn home(&self) -> PathBuf {
+        format!("/var/cache/{CACHE}/{}", self.job.group).into()
+    }
+
+    /// Runs a command among `files` until it ends. Returns the exact versions of the tools.
+    pub(super) async fn run(
+        &self,
+        step: Step,
+        files: &Path,
+        command: &[String],
+    ) -> Result<BTreeMap<String, String>, Failed> {
+        let (job, mut script) = (self.job, SCRIPT.to_owned());
+        let mut settings = Vec::from_iter(SETTINGS.map(str::to_owned));
+        settings.extend(self.own_settings(files));
+        if step == Step::Build {
+            script = format!("{script}\n{COPY_LINKED}");
+            settings.push(format!("Environment=BATON_VERSION={}", job.version));
+            settings.extend(job.commit.map(|commit| format!("Environment=BATON_COMMIT={commit}")));
+        }
+        settings
+            .extend(job.variables_file().map(|file| format!("EnvironmentFile={}", file.display())));
+        let mut words = Vec::from(["/bin/sh", "-c", &script, "sh"].map(str::to_owned));
+        if let Some(runtimes) = &self.runtimes {
+            words.extend_from_slice(&runtimes.words);
+            words.push(if step == Step::Build { "build" } else { "install" }.to_owned());
+        }
+        words.extend_from_slice(command);
+        let mut versions = BTreeMap::new();
+        let ran = unit::run(self.caller, job, &settings, &words, |line| {
+            runtime::note(line, self.tools, &mut versions)
+        });
+        ran.await.map_err(|it| runtime::with_advice(it, &versions))?;
+        Ok(versions)
+    }
+
+    /// Returns the settings that differ from build to build.
+    fn own_settings(&self, files: &Path) -> [String; 9] {
+        let (home, directory) = (self.home(), self.directory.display());
+        [
+            format!("User={}", self.user),
+            format!("CacheDirectory={CACHE}/{}", self.job.group),
+            format!("Environment=HOME={}", home.display()),
+            // Before version 19, Java takes the home from the user's entry, which has none. Maven and Gradle write there.
+            format!("Environment=JAVA_TOOL_OPTIONS=-Duser.home={}", home.display()),
+            // Python then writes bytecode that stays valid on other servers, where the files have other times.
+            format!("Environment=SOURCE_DATE_EPOCH={}", since_1970().as_secs()),
+            format!("InaccessiblePaths=-{}", self.caller.socket.display()),
+            format!("TemporaryFileSystem={}:ro", self.caller.data_dir.display()),
+            format!("BindPaths={}:{directory}", files.display()),
+            format!("WorkingDirectory={directory}"),
+        ]
+    }
+
+    /// Gives files to the user. Nobody else could reach them so far, so no link can take the place of a directory meanwhile.
+    pub(super) fn give(&self, files: &Path) -> Result<(), Failed> {
+        let given =
+            Command::new("chown").args(["-hR", &format!("{}:", self.user)]).arg(files).output();
+        let given = given.map_err(|error| Failed::error(format!("chown: {error}")))?;
+        let failed = || Failed::error(String::from_utf8_lossy(&given.stderr).trim());
+        given.status.success().then_some(()).ok_or_else(failed)
+    }
 }
 
 /// Returns the directory to release, with a `baton.toml` in it. `definition` is the text of that in the repository.

@@ -262,6 +262,7 @@ impl<'a> ImageBuild<'a> {
             format!("--file={dockerfile}"),
             format!("--cgroup-parent=/system.slice/{}/steps", unit_of(job.group)),
         ]);
+        words.extend(job.is_clean.then(|| "--no-cache".to_owned()));
         words.extend(recipe.target.iter().map(|it| format!("--target={}", it.to_lowercase())));
         for (name, value) in &self.variables {
             words.push(format!("--secret=id={name},src={}", put(secrets.join(name), value)?));

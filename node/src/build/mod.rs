@@ -5,12 +5,15 @@
 //! * `sources`: the hash of the files before the build; `earlier`: files of another release that make it needless
 //! * `command`, `image`: the two kinds of builds; `layers`: removes what an engine no longer needs
 //! * `needs`: asks the servers beforehand; `runtime`: installs those of `[runtime]`
+//! * `install`: the step for runtimes and dependencies; `installed`: keeps its result for later builds
 //! * `unit`: runs either kind, within limits; `guard`: cleans up after it
 
 mod command;
 mod earlier;
 mod guard;
 mod image;
+mod install;
+mod installed;
 mod journal;
 mod layers;
 mod needs;
@@ -24,6 +27,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use baton_protocol::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
+use baton_protocol::baton_toml::runtime::DIRECTORY as RUNTIME;
 use baton_protocol::baton_toml::service::{BuildSpec, Recipe, ServiceFile};
 use baton_protocol::id::{GroupName, ServiceName, Version};
 
@@ -32,9 +36,11 @@ use baton_api::exit::{Exit, Failed};
 use baton_api::wall_clock::date_version;
 use baton_source::definition::{definition_of, files_of};
 use baton_source::{Source, Temporary};
+use command::{Shell, Step};
 use guard::Guard;
 pub(crate) use guard::is_under_way;
 use image::ImageBuild;
+use installed::Loan;
 
 /// Result of the step before packing.
 pub enum Built {
@@ -52,15 +58,32 @@ pub struct Files {
     pub version: Option<Version>,
     /// Inputs of the build, if one has made the files.
     pub record: Option<BuildRecord>,
+    /// Runtimes and dependencies among the files.
+    loan: Option<Loan>,
     /// Process that deletes the files of the build once this value is gone, also if this command is killed.
     _guard: Option<Guard>,
     /// Directory that has the files, if they are not among the sources.
     _place: Option<Temporary>,
 }
 
+impl Files {
+    fn at(path: PathBuf) -> Self {
+        Self { path, version: None, record: None, loan: None, _guard: None, _place: None }
+    }
+
+    /// Moves the runtimes and dependencies out of the files, for the next build.
+    pub fn keep_installed(&self, caller: &Caller) {
+        let Some(loan) = &self.loan else { return };
+        let end = || loan.take_back(RUNTIME.as_ref(), &self.path).and_then(|()| loan.end());
+        if let Err(error) = caller.step("keeping the installed files", end) {
+            caller.tell(|| format!("the next build must copy the installed files again: {error}"));
+        }
+    }
+}
+
 impl Built {
     fn as_it_is(path: PathBuf, version: Option<Version>) -> Self {
-        Self::Files(Box::new(Files { path, version, record: None, _guard: None, _place: None }))
+        Self::Files(Box::new(Files { version, ..Files::at(path) }))
     }
 }
 
@@ -72,6 +95,8 @@ pub struct Wanted<'a> {
     pub service: Option<&'a ServiceName>,
     /// Version, instead of the one that the commit suggests.
     pub version: Option<&'a Version>,
+    /// Whether nothing that an earlier build has made may be used.
+    pub is_clean: bool,
 }
 
 /// Runs the build of a repository, if it has one. Other files are released as they are.
@@ -81,7 +106,7 @@ pub struct Wanted<'a> {
 pub async fn run(
     caller: &Caller,
     source: &Source,
-    Wanted { group, service, version }: Wanted<'_>,
+    Wanted { group, service, version, is_clean }: Wanted<'_>,
 ) -> Result<Built, Failed> {
     let (text, file) = definition_of(source)?;
     let service = service.or(file.service.as_ref());
@@ -90,15 +115,20 @@ pub async fn run(
     let (Some(build), Some(service), true) = (&file.build, service, file.spec.is_some()) else {
         return Ok(Built::as_it_is(source.path.clone(), version.cloned()));
     };
-    let (files, builds) = (sources::hash(&source.path)?, caller.client.builds(&group).await?);
+    let files = caller.step("reading the sources", || sources::hash(&source.path))?;
+    let builds = caller.client.builds(&group).await?;
     let sources = files.with(&text);
-    let wish = Wish { service, version, origin: source.origin.as_ref(), sources };
+    let wish = Wish { service, version, origin: source.origin.as_ref(), sources, is_clean };
     let version = match wish.choose(&builds.releases) {
         Choice::Reuse(earlier) => return reuse(caller, earlier).await,
         Choice::First => version.cloned().unwrap_or_else(date_version),
         Choice::Again(version, earlier) => {
             caller.tell(|| {
-                format!("{}, so this build gets the version {version}", difference(earlier))
+                let reason = match is_clean {
+                    true => format!("release {service} {} exists", earlier.version),
+                    false => difference(earlier),
+                };
+                format!("{reason}, so this build gets the version {version}")
             });
             version
         }
@@ -115,31 +145,29 @@ pub async fn run(
         variables: builds.variables,
         runtimes: BTreeMap::new(),
     };
-    let own = builds.releases.iter().filter(|it| it.service == *service);
-    let (path, guard, place) = match earlier::copy(caller, own, files, (&text, &file)).await? {
+    let own = builds.releases.iter().filter(|it| it.service == *service && !is_clean);
+    let files = match earlier::copy(caller, own, files, (&text, &file)).await? {
         Some((place, runtimes)) => {
             record.runtimes = runtimes;
-            (place.path().to_owned(), None, Some(place))
+            let files = Files::at(place.path().to_owned());
+            Files { _place: Some(place), ..files }
         }
         None => {
-            let (path, guard, place) =
-                make(caller, source, (&text, &file, build), (service, &version), &mut record)
-                    .await?;
-            (path, Some(guard), place)
+            make(caller, source, (&text, &file, build), (service, &version, is_clean), &mut record)
+                .await?
         }
     };
-    let (version, record) = (Some(version), Some(record));
-    Ok(Built::Files(Box::new(Files { path, version, record, _guard: guard, _place: place })))
+    Ok(Built::Files(Box::new(Files { version: Some(version), record: Some(record), ..files })))
 }
 
-/// Runs a build with the inputs of the `record`, and adds its runtimes there. Returns the directory with the result, and what keeps it.
+/// Runs a build with the inputs of the `record`, and adds its runtimes there.
 async fn make(
     caller: &Caller,
     source: &Source,
     (text, file, build): (&str, &ServiceFile, &BuildSpec),
-    (service, version): (&ServiceName, &Version),
+    (service, version, is_clean): (&ServiceName, &Version, bool),
     record: &mut BuildRecord,
-) -> Result<(PathBuf, Guard, Option<Temporary>), Failed> {
+) -> Result<Files, Failed> {
     let (group, checkout, tools) = (&record.group, &source.path, &file.runtime.tools);
     let directory = caller.client.build_directory(&group).await?;
     needs::check(caller, group, file, build).await?;
@@ -153,12 +181,19 @@ async fn make(
     // A commit comes from a laptop or a CI system, and systemd would split other text into several variables.
     let commit = source.origin.as_ref().map(|it| it.commit.as_str());
     let commit = commit.filter(|it| it.chars().all(|it| it.is_ascii_alphanumeric()));
-    let job = unit::Job { group, checkout, version, commit, variables, timeout: build.timeout };
-    let begun = Instant::now();
+    let job =
+        unit::Job { group, checkout, version, commit, variables, timeout: build.timeout, is_clean };
+    let (begun, mut loan) = (Instant::now(), None);
     let built = match &build.recipe {
-        Recipe::Command { command, .. } => {
+        Recipe::Command { command, install, .. } => {
             caller.tell(|| format!("building {service} in {}", directory.display()));
-            command::run(caller, &job, &directory, command, tools).await.map(|it| (None, it))
+            let steps = async {
+                let shell = Shell::new(caller, &job, &directory, tools).await?;
+                let variables = serde_json::to_string(&record.variables).map_err(Failed::error)?;
+                loan = install::provide(&shell, install.as_ref(), &variables).await?;
+                shell.run(Step::Build, checkout, command).await
+            };
+            steps.await.map(|it| (None, it))
         }
         Recipe::Image(recipe) => {
             let build = ImageBuild::of(caller, &job, recipe)?;
@@ -187,9 +222,13 @@ async fn make(
         None => command::output(checkout, build.output(), text)?,
     };
     if !tools.is_empty() {
+        if let Some(loan) = loan.as_ref().filter(|_| !file.ships_runtime()) {
+            // If this fails, the runtimes are deleted here, and the next build copies them.
+            let _ = loan.take_back(RUNTIME.as_ref(), checkout);
+        }
         runtime::settle(checkout, &path, file.ships_runtime())?;
     }
-    Ok((path, guard, place))
+    Ok(Files { loan, _guard: Some(guard), _place: place, ..Files::at(path) })
 }
 
 /// Returns the file with the variables of a build, if there are any. It has no name any more, so it vanishes with this process.

@@ -70,15 +70,32 @@ fn origin(tool: Tool, version: &str) -> Origin {
     }
 }
 
-/// Returns the words that stand before the command of a build, which sees its files at `directory`.
+/// Directory in the home of a build, in which the script keeps runtimes.
+pub(super) const KEPT: &str = "runtimes";
+
+/// Script that provides the runtimes.
+pub(super) struct Wrapper {
+    /// Words that stand before the name of a step and its command.
+    pub(super) words: Vec<String>,
+    name: String,
+}
+
+impl Wrapper {
+    /// Returns the file that the script writes each time that it has fetched these runtimes.
+    pub(super) fn mark(&self, home: &Path) -> PathBuf {
+        home.join(KEPT).join(&self.name).join("whole")
+    }
+}
+
+/// Returns the script for a build that has `tools`, and sees its files at `directory`.
 pub(super) async fn wrapper(
     caller: &Caller,
     tools: &BTreeMap<Tool, String>,
     directory: &Path,
     variables: &BTreeMap<String, String>,
-) -> Result<Vec<String>, Failed> {
+) -> Result<Option<Wrapper>, Failed> {
     if tools.is_empty() {
-        return Ok(Vec::new());
+        return Ok(None);
     }
     let [mut shipped, mut of_npm, mut only_built, mut named] = [const { Vec::new() }; 4];
     for (tool, version) in tools {
@@ -101,7 +118,7 @@ pub(super) async fn wrapper(
     let installer = installer(caller, variables.get(MIRROR)).await?.display().to_string();
     let words = ["/bin/sh", "-c", script, "sh", &installer, runtime::DIRECTORY, name.as_str()]
         .map(str::to_owned);
-    Ok(words.into_iter().chain(lists).collect())
+    Ok(Some(Wrapper { words: words.into_iter().chain(lists).collect(), name: name.to_string() }))
 }
 
 /// Takes the exact version from a line of the script. It prints these before the command can print anything.
@@ -199,7 +216,7 @@ pub(super) fn settle(checkout: &Path, release: &Path, shipped: bool) -> Result<(
     let settled = match shipped {
         true if made == wanted => Ok(()),
         true => std::fs::rename(&made, wanted),
-        false => std::fs::remove_dir_all(&made),
+        false => super::installed::remove(&made),
     };
     settled.map_err(|error| {
         Failed::refused(format!("the build has not left {} as it was: {error}", runtime::DIRECTORY))

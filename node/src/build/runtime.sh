@@ -1,10 +1,10 @@
 # shellcheck shell=sh
 # Puts runtimes into the present directory, and runs the command of a build with them.
 # Arguments: the installer; the directory; a name for all that follows; packages for that directory; npm's packages for it; packages that only
-# build; pairs of a key and its package, whose versions are printed; the command.
+# build; pairs of a key and its package, whose versions are printed; the step, which is install or build; its command.
 set -e
-installer=$1 runtime=$PWD/$2 kept=$HOME/runtimes/$3 shipped=$4 of_npm=$5 tools=$6 named=$7
-shift 7
+installer=$1 runtime=$PWD/$2 kept=$HOME/runtimes/$3 shipped=$4 of_npm=$5 tools=$6 named=$7 step=$8
+shift 8
 
 create() {
   prefix=$1
@@ -16,13 +16,12 @@ create() {
   }
 }
 
-rm -rf "$runtime"
 export PATH="$runtime/bin:$kept/tools/bin:$kept/compilers:$PATH"
 # shellcheck disable=SC2086 # The lists have several words, without patterns.
 if [ -e "$kept/whole" ]; then
-  cp -a "$kept/runtime" "$runtime"
+  [ "$step" = build ] || cp -a "$kept/runtime" "$runtime"
 else
-  rm -rf "$kept"
+  rm -rf "$kept" "$runtime"
   mkdir -p "$kept/compilers"
   [ -z "$tools" ] || create "$kept/tools" $tools
   if [ -n "$shipped" ]; then create "$runtime" $shipped; else mkdir "$runtime"; fi
@@ -60,6 +59,7 @@ done
 [ ! -x "$kept/tools/bin/go" ] || [ ! -x /usr/bin/cc ] || export CGO_ENABLED="${CGO_ENABLED-1}" CC="${CC-cc}" CXX="${CXX-c++}"
 [ ! -f /etc/ssl/certs/ca-certificates.crt ] || export SSL_CERT_FILE="${SSL_CERT_FILE-/etc/ssl/certs/ca-certificates.crt}"
 "$@"
+[ "$step" = build ] || exit 0
 
 # Another group sees the same release at another place. Without the line, Python finds its runtime by the links.
 find . -type l -lname "$PWD/*" -exec sh -c 'for link; do ln -sfnr "$(readlink "$link")" "$link"; done' sh {} +
@@ -67,5 +67,5 @@ find . -maxdepth 5 -name pyvenv.cfg -exec sed -i "\\|^home = $runtime|d" {} +
 # These lines run the Python beside a script, which takes them for a text without effect.
 first="#!/bin/sh\\n'''exec' \"\$(dirname \"\$(readlink -f \"\$0\")\")/python3\" \"\$0\" \"\$@\"\\n' '''"
 # shellcheck disable=SC2016
-find . -maxdepth 6 -name node_modules -prune -o -path '*/bin/*' -type f -size -1024k -exec grep -qI "^#!$PWD/.*/bin/python[0-9.]*\$" {} \; \
-  -exec sh -c 'test -e "${1%/*}/python3"' sh {} \; -exec sed -i "1s|^#!$PWD/.*|$first|" {} \;
+find . -maxdepth 6 -name node_modules -prune -o -path '*/bin/*' -type f -size -1024k -exec grep -lIZ "^#!$PWD/.*/bin/python[0-9.]*\$" {} + |
+  xargs -0r sh -ec 'for file; do [ ! -e "${file%/*}/python3" ] || sed -i "$0" "$file"; done' "1s|^#!$PWD/.*|$first|"

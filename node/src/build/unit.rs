@@ -57,6 +57,8 @@ pub(super) struct Job<'a> {
     /// File without a name that has the group's variables.
     pub(super) variables: Option<File>,
     pub(super) timeout: Duration,
+    /// Whether nothing that an earlier build has made may be used.
+    pub(super) is_clean: bool,
 }
 
 impl Job<'_> {

@@ -76,6 +76,8 @@ pub struct Request {
     pub image: ImageChoice,
     /// Whether the `[build]` of a directory runs first, as that of a repository always does.
     pub builds: bool,
+    /// Whether the build takes nothing from earlier ones.
+    pub is_clean: bool,
     /// Whether the error guard leaves this rollout alone.
     pub no_error_guard: bool,
     /// Longest wait for other rollouts of the group; `None` refuses the deployment if one is under way.
@@ -98,6 +100,7 @@ impl Request {
             asset,
             image,
             builds: false,
+            is_clean: false,
             no_error_guard: false,
             queue: None,
             after: None,
@@ -135,6 +138,7 @@ pub async fn begin(
     let group = &request.group;
     let turn = repetition::Turn::take(caller, request).await?;
     let known = match &turn {
+        Some(_) if request.is_clean => None,
         Some(turn) => turn.earlier_release(caller).await?,
         None => (!request.has_files()).then(|| request.what.clone()),
     };
@@ -162,7 +166,7 @@ async fn source(
     request: &Request,
     repository: Option<&Repository>,
 ) -> Result<Source, Failed> {
-    if let Some(source) = request.uploaded()? {
+    if let Some(source) = caller.step("unpacking the upload", || request.uploaded())? {
         return Ok(source);
     }
     let source = match repository {
@@ -227,7 +231,7 @@ async fn seed_complete(
         });
     }
     let (service, version) = (request.service.as_ref(), request.version.as_ref());
-    let wanted = Wanted { group: &request.group, service, version };
+    let wanted = Wanted { group: &request.group, service, version, is_clean: request.is_clean };
     let files = match build::run(caller, &source, wanted).await? {
         Built::Files(files) => files,
         Built::Release(id) => return Ok(id),
@@ -237,6 +241,7 @@ async fn seed_complete(
     let (version, record) = (files.version.clone(), files.record.clone());
     let seeded = seeding::seed_built(caller, &source, service.cloned(), version, record).await?;
     caller.tell(|| seeding::in_words(&seeded));
+    files.keep_installed(caller);
     match seeded.obstacle {
         Some(why) => Err(Failed {
             message: format!(

@@ -56,6 +56,8 @@ pub struct Wish<'a> {
     pub origin: Option<&'a Origin>,
     /// Hash of the files.
     pub sources: ChunkHash,
+    /// Whether no earlier build may stand in for this one.
+    pub is_clean: bool,
 }
 
 /// Answer to a [`Wish`].
@@ -106,7 +108,8 @@ impl Wish<'_> {
     }
 
     fn is_met_by(&self, earlier: &EarlierBuild) -> bool {
-        earlier.other_values.is_empty()
+        !self.is_clean
+            && earlier.other_values.is_empty()
             && earlier.sources.map_or_else(|| self.has_commit_of(earlier), |it| it == self.sources)
     }
 
@@ -150,6 +153,7 @@ mod tests {
             version: version.as_ref(),
             origin: Some(&origin(commit)),
             sources: ChunkHash([1; 32]),
+            is_clean: false,
         };
         match wish.choose(all) {
             Choice::Reuse(it) => format!("reuse {}", it.version),

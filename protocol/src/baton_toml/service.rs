@@ -13,8 +13,8 @@ pub use super::template::TemplateError;
 use crate::agent::visit::Site;
 use crate::artifact::path::SafePath;
 pub use crate::baton_toml::reader::{
-    BuildSpec, EXAMPLE, ImageRecipe, LEAST_FILE, Recipe, ServiceFile, SpecError, fill, http_port,
-    parse, variables,
+    BuildSpec, EXAMPLE, ImageRecipe, Install, LEAST_FILE, Recipe, ServiceFile, SpecError, fill,
+    http_port, parse, variables,
 };
 use crate::codec::{Field, Variant};
 use crate::id::WorkerName;

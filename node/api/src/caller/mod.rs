@@ -4,6 +4,7 @@
 //! [`Caller`], so that it need not know the command line.
 
 mod console;
+mod step;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -81,20 +81,28 @@ pub fn before_build(file: &ServiceFile) -> Demands {
     demands
 }
 
+/// Returns the programs that a step of a build starts, as far as its words show them.
+fn programs_of_step(command: &[String]) -> Vec<&str> {
+    match command {
+        [shell, option, line] if shell.ends_with("sh") && option.ends_with('c') => {
+            let programs =
+                line.split("&&").map(|it| it.split_whitespace().next().unwrap_or_default());
+            programs.skip_while(|it| *it == "cd").collect()
+        }
+        words => Vec::from_iter(words.first().map(String::as_str)),
+    }
+}
+
 /// Returns what the server needs that runs a build.
 pub fn of_build(file: &ServiceFile, build: &BuildSpec) -> Demands {
     let mut demands = Demands { packages: build.packages.clone(), ..Demands::default() };
     let programs = match &build.recipe {
-        Recipe::Command { command, .. } => match command.as_slice() {
-            [shell, option, line] if shell.ends_with("sh") && option.ends_with('c') => {
-                Vec::from_iter(
-                    line.split("&&")
-                        .map(|it| it.split_whitespace().next().unwrap_or_default())
-                        .skip_while(|it| *it == "cd"),
-                )
-            }
-            words => Vec::from_iter(words.first().map(String::as_str)),
-        },
+        Recipe::Command { command, install, .. } => install
+            .iter()
+            .map(|it| &it.command)
+            .chain([command])
+            .flat_map(|it| programs_of_step(it))
+            .collect(),
         Recipe::Image(_) => Vec::new(),
     };
     for (at, program) in programs

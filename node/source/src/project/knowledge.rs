@@ -55,6 +55,9 @@ pub(super) struct Rule {
 
     /// Commands of a shell.
     pub build: Vec<String>,
+    /// Beginnings of those commands that only install dependencies, and the only files that these read, separated by spaces.
+    pub install: Vec<String>,
+    pub install_from: Vec<String>,
     pub output: Option<String>,
     /// Words of a command, with the quotes of a shell, as in `tasks` and `workers`.
     pub run: Option<String>,

@@ -93,6 +93,8 @@ impl Proposal {
         }
         for (to, from) in [
             (&mut all.build, &rule.build),
+            (&mut all.install, &rule.install),
+            (&mut all.install_from, &rule.install_from),
             (&mut all.packages, &rule.packages),
             (&mut all.build_packages, &rule.build_packages),
             (&mut all.assets, &rule.assets),
@@ -350,6 +352,11 @@ impl Proposal {
                 )]),
             ),
         };
+        let installs = |step: &&str| all.install.iter().any(|it| step.starts_with(it.as_str()));
+        let (install, steps): (Vec<_>, Vec<_>) =
+            all.build.iter().map(String::as_str).partition(installs);
+        let script =
+            |steps: &[&str]| (!steps.is_empty()).then(|| list(["sh", "-c", &steps.join(" && ")]));
         let build = match &self.image {
             Some(Build { dockerfile, context, target, args }) => table([
                 ("dockerfile", Some(value(dockerfile))),
@@ -364,10 +371,9 @@ impl Proposal {
                 ),
             ]),
             None => table([
-                (
-                    "command",
-                    (!all.build.is_empty()).then(|| list(["sh", "-c", &all.build.join(" && ")])),
-                ),
+                ("install", script(&install)),
+                ("install_from", Some(list(all.install_from.iter().flat_map(|it| it.split(' '))))),
+                ("command", script(&steps)),
                 ("output", all.output.as_ref().filter(|_| !all.build.is_empty()).map(value)),
                 ("packages", Some(list(&all.build_packages))),
                 ("root", self.root.as_ref().map(value)),

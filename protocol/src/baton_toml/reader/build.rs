@@ -34,9 +34,20 @@ pub enum Recipe {
         command: Vec<String>,
         /// Directory to release; `None` for all files.
         output: Option<SafePath>,
+        /// Step before the command.
+        install: Option<Install>,
     },
     /// A container engine makes an image.
     Image(ImageRecipe),
+}
+
+/// Installation of a project's dependencies. It sees only some files, so its result holds for as long as these stay the same.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Install {
+    /// Program and its arguments.
+    pub command: Vec<String>,
+    /// Files and directories that the program gets, as far as the project has them.
+    pub from: BTreeSet<SafePath>,
 }
 
 /// Build of an image.
@@ -66,6 +77,10 @@ impl BuildSpec {
 pub(super) struct RawBuild {
     #[serde(default, deserialize_with = "values::command")]
     command: Option<Vec<String>>,
+    #[serde(default, deserialize_with = "values::command")]
+    install: Option<Vec<String>>,
+    #[serde(default)]
+    install_from: Vec<String>,
     output: Option<String>,
     dockerfile: Option<String>,
     context: Option<String>,
@@ -93,11 +108,24 @@ impl RawBuild {
         has_container: bool,
         has_runtime: bool,
     ) -> Result<BuildSpec, SpecError> {
-        let Self { command, output, dockerfile, context, target, args, timeout, packages, root } =
-            self;
+        let Self {
+            command,
+            install,
+            install_from,
+            output,
+            dockerfile,
+            context,
+            target,
+            args,
+            timeout,
+            packages,
+            root,
+        } = self;
         let root = root.map_or(Ok(0), levels_up)?;
+        let install = installation(install, install_from)?;
         let command = command.or_else(|| {
-            (dockerfile.is_none() && (has_runtime || root > 0)).then(|| vec!["true".to_owned()])
+            (dockerfile.is_none() && (has_runtime || root > 0 || install.is_some()))
+                .then(|| vec!["true".to_owned()])
         });
         let timeout = some_span("build.timeout", timeout, BUILD_TIMEOUT)?;
         if timeout > SPAN_MAX {
@@ -107,6 +135,9 @@ impl RawBuild {
         let recipe = match dockerfile {
             Some(_) if command.is_some() || output.is_some() => {
                 return refused("a dockerfile has all steps: remove command and output");
+            }
+            Some(_) if install.is_some() => {
+                return refused("a dockerfile has all steps: remove install and install_from");
             }
             Some(_) if !has_container => {
                 return refused("a dockerfile makes an image: add [container], with its port");
@@ -120,6 +151,7 @@ impl RawBuild {
                     .filter(|it| it.first().is_some_and(|program| !program.is_empty()))
                     .ok_or(SpecError::NoBuildCommand)?,
                 output: output.map(directory).transpose().map_err(SpecError::BuildOutput)?,
+                install,
             },
         };
         Ok(BuildSpec {
@@ -128,6 +160,31 @@ impl RawBuild {
             packages: runtime::packages("build.packages", packages)?,
             root,
         })
+    }
+}
+
+fn installation(
+    command: Option<Vec<String>>,
+    from: Vec<String>,
+) -> Result<Option<Install>, SpecError> {
+    let path = |text: String| {
+        let path = if text.contains('*') { Err(text) } else { directory(text) };
+        let wanted =
+            "a file or a directory inside the project, without a *, such as package-lock.json";
+        path.map_err(|value| SpecError::Address { key: "build.install_from", value, wanted })
+    };
+    match (command, from.is_empty()) {
+        (None, true) => Ok(None),
+        (Some(command), false) if command.first().is_some_and(|it| !it.is_empty()) => {
+            Ok(Some(Install {
+                command,
+                from: from.into_iter().map(path).collect::<Result<_, _>>()?,
+            }))
+        }
+        _ => Err(SpecError::Build(
+            "write both the command and the files that it reads, as in install = [\"npm\", \"ci\"] and \
+             install_from = [\"package.json\", \"package-lock.json\"]",
+        )),
     }
 }
 

@@ -31,7 +31,7 @@ use crate::limits::SERVICE_FILE_BYTES_MAX;
 pub use addresses::http_port;
 use addresses::{check_port, host_port, ip_port};
 use build::RawBuild;
-pub use build::{BuildSpec, ImageRecipe, Recipe};
+pub use build::{BuildSpec, ImageRecipe, Install, Recipe};
 pub use error::SpecError;
 use values::{RawSignal, signal_of, with_host};
 use variables::map_texts;
@@ -227,6 +227,8 @@ const SECTIONS: [(&str, &[&str]); 11] = [
     (
         "build",
         &[
+            "install",
+            "install_from",
             "command",
             "output",
             "packages",

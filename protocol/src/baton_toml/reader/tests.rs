@@ -146,7 +146,8 @@ fn the_example_names_every_key_and_says_the_defaults() {
     let shown = |rest: &str| parse(&format!("{all}\n[[task]]\n{rest}")).unwrap();
     let least = "name = 'migrate'\ncommand = ['./migrate', '--all']\n\
             [[job]]\nname = 'report'\nschedule = '30 3 * * *'\ncommand = ['./report', '--daily']\n\
-            [build]\ncommand = ['make', 'dist']\noutput = 'dist'\n";
+            [build]\ncommand = ['make', 'dist']\noutput = 'dist'\n\
+            install = ['npm', 'ci']\ninstall_from = ['package.json', 'package-lock.json', '.npmrc']\n";
     let (rest, _) = rest.split_once("#[files]").unwrap();
     let rest: String = rest.lines().filter(|it| !it.starts_with("# ")).map(uncommented).collect();
     // These keys have examples, and not all of them go with a command or with an image.

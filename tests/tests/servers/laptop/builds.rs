@@ -139,3 +139,52 @@ fn init_adds_servers_to_the_mesh_that_the_directory_knows() {
         &["\nweb1 ", "\nweb2 ", "dev@web1, or else dev@web2"],
     );
 }
+
+/// Project whose installation lists what it sees, and whose build changes the installed files.
+const WITH_INSTALL: &str = r#"
+service = "shop"
+[build]
+install = ["sh", "-ec", "echo installs now; seen=$(ls); mkdir lib; echo $seen $(cat lock) $BATON_VERSION >lib/made; echo same >lib/still"]
+install_from = ["lock", ".npmrc"]
+command = ["sh", "-ec", "cat VERSION >>lib/made; touch lib/$(cat VERSION); echo $(cat lib/made) $(ls lib) >built; sleep 2"]
+[run]
+command = ["gunicorn", "--bind", "0.0.0.0:${port}", "shop:app"]
+[ready]
+http = "http://127.0.0.1:${port}/"
+"#;
+
+#[test]
+fn dependencies_are_installed_once_for_each_lock_file_and_no_build_changes_them_for_the_next() {
+    let Some(lab) = super::start(&[]) else { return };
+    let (laptop, web1) = (&lab[LAPTOP], &lab["web1"]);
+    laptop.put_in_project("baton.toml", WITH_INSTALL);
+    say(
+        laptop,
+        "baton group create web --servers web1,web2 --port 8000 && baton group set web --min-healthy 200ms",
+        0,
+    );
+    assert_has(&say(laptop, "baton deploy", 2), &["none of the files in build.install_from"]);
+    let mut last = String::new();
+    for (line, installs, page) in [
+        ("echo one >lock && baton deploy", true, "lock one v1 made still v1"),
+        ("echo v2 >VERSION && baton deploy", false, "lock one v2 made still v2"),
+        ("baton deploy --clean-build", true, "lock one v2 made still v2"),
+        ("echo two >lock && baton deploy", true, "lock two v2 made still v2"),
+    ] {
+        assert_eq!(say(laptop, line, 0).contains("installs now"), installs, "{line}");
+        assert_eq!(web1.output("curl -sf web2:8000"), page);
+        let inode = web1.output("stat -c %i /var/lib/baton/current/web/lib/still");
+        assert!(installs || inode == last, "an installed file was packed again");
+        last = inode;
+    }
+    assert_has(
+        &say(
+            laptop,
+            "rm lock && touch .npmrc && sed -i 's/echo installs now/cat VERSION/' baton.toml && baton deploy",
+            2,
+        ),
+        &["has seen only .npmrc"],
+    );
+    say(laptop, "baton group remove web --yes", 0);
+    web1.wait_for("test ! -e /var/cache/baton/+installed/web");
+}

@@ -118,3 +118,24 @@ fn the_build_and_the_database_are_those_for_production() {
     );
     assert!(text(&[("index.php", ""), ("includes/WebStart.php", "")]).contains("status = [301]"));
 }
+
+#[test]
+fn dependencies_get_a_step_of_their_own_only_if_they_need_no_code_of_the_project() {
+    let node =
+        |more: &str, lock| text(&[("package.json", &format!("{{{more} {NODE}}}")), (lock, "")]);
+    let python = |list| text(&[("app.py", "app = Flask(__name__)"), ("requirements.txt", list)]);
+    for (text, is_apart) in [
+        (node("", "package-lock.json"), true),
+        (node("", "pnpm-lock.yaml"), true),
+        (node("", "yarn.lock"), true),
+        (node("", "README"), false),
+        (node(r#""dependencies": {"own": "file:own"},"#, "package-lock.json"), false),
+        (node(r#""dependencies": {"own": "./own"},"#, "package-lock.json"), false),
+        (python("flask==3.1.0\r\n"), true),
+        (python("flask\n-e ."), false),
+        (python("-r base.txt"), false),
+    ] {
+        assert!(parse(&text).unwrap().build.is_some());
+        assert_eq!(text.contains("\ninstall = "), is_apart, "{text}");
+    }
+}

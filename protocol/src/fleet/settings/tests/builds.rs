@@ -86,6 +86,7 @@ impl Mesh {
             other_values: self.fleet.compare_builds(group, vec![&key(server)]).other_values(header),
         }];
         let wish = Wish {
+            is_clean: false,
             service: &header.service,
             version: Some(&header.version),
             origin: None,

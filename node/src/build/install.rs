@@ -1,0 +1,117 @@
+//! First step of a build by a command: the runtimes, and `build.install`. It is left out while nothing that it can see has changed.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use baton_protocol::baton_toml::runtime::DIRECTORY;
+use baton_protocol::baton_toml::service::Install;
+
+use super::command::{Shell, Step};
+use super::installed::{self, Installed, Loan};
+use super::{runtime, sources};
+use baton_api::exit::Failed;
+use baton_files::access::Access;
+use baton_files::paths::INSTALLED;
+use baton_host::user;
+
+/// Places that change with the programs and libraries of the system, against which extensions are compiled.
+const OF_SYSTEM: [&str; 6] = [
+    "/var/lib/dpkg/status",
+    "/var/lib/rpm/rpmdb.sqlite",
+    "/var/lib/rpm/Packages",
+    "/etc/ld.so.cache",
+    "/usr/bin",
+    "/usr/local/bin",
+];
+
+/// Puts the runtimes and the dependencies among the sources, if the build has any. `variables` changes with their values.
+pub(super) async fn provide(
+    shell: &Shell<'_>,
+    install: Option<&Install>,
+    variables: &str,
+) -> Result<Option<Loan>, Failed> {
+    let Shell { caller, job, .. } = shell;
+    let kept = Installed(Path::new(INSTALLED).join(job.group.as_str()));
+    let failed = |error: io::Error| {
+        let failed = Failed::refused(format!("the build failed: {}: {error}", kept.0.display()));
+        runtime::with_advice(failed, &Default::default())
+    };
+    if install.is_none() && shell.runtimes.is_none() {
+        return installed::remove(&kept.0).map(|()| None).map_err(failed);
+    }
+    let new = kept.0.join("new");
+    Access::Private
+        .directory(INSTALLED)
+        .and_then(|()| Access::Private.directory(&kept.0))
+        .and_then(|()| installed::remove(&new))
+        .and_then(|()| Access::Public.new_directory(&new))
+        .map_err(failed)?;
+    let inputs = install.map_or(Ok(Vec::new()), |it| inputs(job.checkout, it))?;
+    installed::copy(job.checkout, &new, &inputs).map_err(failed)?;
+    let (files, owner) = (sources::hash(&new)?, user::id(&shell.user).map_err(failed)?);
+    let key = || {
+        let changed =
+            |path: &Path| path.symlink_metadata().ok().map(|it| (it.mtime(), it.mtime_nsec()));
+        let runtimes =
+            shell.runtimes.as_ref().map(|it| it.mark(&shell.home())).map(|it| (changed(&it), it));
+        let step = install.map(|it| (it, variables, OF_SYSTEM.map(|it| changed(it.as_ref()))));
+        files
+            .with(&format!(
+                "{:?}",
+                (env!("CARGO_PKG_VERSION"), owner, shell.directory, runtimes, step)
+            ))
+            .to_string()
+    };
+    if job.is_clean {
+        installed::remove(&shell.home().join(runtime::KEPT)).map_err(failed)?;
+    }
+    if job.is_clean || !kept.has(&key()) {
+        caller.step("deleting the earlier installation", || kept.clear()).map_err(failed)?;
+        shell.give(&new)?;
+        let command = install.map_or_else(|| vec!["true".to_owned()], |it| it.command.clone());
+        if let Err(mut failed) = shell.run(Step::Install, &new, &command).await {
+            // The next build removes it otherwise.
+            let _ = installed::remove(&new);
+            failed.message.extend(install.map(|_| format!(
+                "\nbuild.install has seen only {}. If it needs other files of the project, add them to install_from",
+                inputs.join(", ")
+            )));
+            return Err(failed);
+        }
+        caller.step("storing the installation", || kept.put(&new, &key())).map_err(failed)?;
+    } else if install.is_some() {
+        caller.tell(|| {
+            "the dependencies are installed already; to install them anew, add --clean-build"
+                .to_owned()
+        });
+    }
+    installed::remove(&new).map_err(failed)?;
+    if shell.runtimes.is_some() {
+        installed::remove(&job.checkout.join(DIRECTORY)).map_err(failed)?;
+    }
+    caller.step("copying the installed files", || kept.lend(job.checkout)).map(Some).map_err(failed)
+}
+
+/// Returns the paths of `install_from` that the project has, and the targets of those that are links within it.
+fn inputs(checkout: &Path, install: &Install) -> Result<Vec<String>, Failed> {
+    let all = Vec::from_iter(install.from.iter().map(|it| it.as_str().to_owned()));
+    let top = checkout.canonicalize().map_err(Failed::error)?;
+    let target = |it: &String| {
+        Some(top.join(it).canonicalize().ok()?.strip_prefix(&top).ok()?.to_str()?.to_owned())
+    };
+    let mut found = BTreeSet::from_iter(all.iter().cloned().chain(all.iter().filter_map(target)));
+    found.retain(|it| {
+        !it.is_empty() && installed::is_inside(&top, it) && top.join(it).symlink_metadata().is_ok()
+    });
+    if found.is_empty() {
+        return Err(Failed::refused(format!(
+            "the project has none of the files in build.install_from, or git ignores them: {}",
+            all.join(", ")
+        )));
+    }
+    let is_below_another =
+        |path: &String| found.iter().any(|it| it != path && Path::new(path).starts_with(it));
+    Ok(found.iter().filter(|it| !is_below_another(it)).cloned().collect())
+}

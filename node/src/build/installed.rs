@@ -1,0 +1,292 @@
+//! Runtimes and dependencies that stay on a server from one build of a group to the next.
+//!
+//! The *original* is the directory in which they were installed, and no build sees it again. Each build borrows a *spare* copy by a
+//! few renames. Whatever a build has added, changed or deleted there is undone from the original, so the next one begins as after
+//! a new installation. All other files keep their stamps, and packing therefore does not read them.
+//!
+//! All of this runs as root, while no process of the build is left, and follows no link.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use baton_protocol::codec;
+use baton_protocol::id::BootId;
+use serde::{Deserialize, Serialize};
+
+use baton_files::access::Access;
+use baton_files::stamp::Stamp;
+use baton_host::{clock, kernel};
+
+/// Entries of the directory of a group.
+const ORIGINAL: &str = "original";
+const KEY: &str = "key";
+const SPARE: &str = "spare";
+const MARKS: &str = "marks";
+
+/// Paths for one call of `cp`.
+const COPIED_AT_ONCE: usize = 256;
+
+/// State in which an entry was copied from the original.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Mark {
+    Directory { mode: u32 },
+    Other(Stamp),
+}
+
+impl Mark {
+    fn of(found: &Metadata) -> Self {
+        if found.is_dir() {
+            Self::Directory { mode: found.mode() }
+        } else {
+            Self::Other(Stamp::of(found))
+        }
+    }
+}
+
+/// Marks of a *top* and of all entries below it, by their paths in the project. A top moves as a whole, such as `node_modules`.
+type Marks = BTreeMap<OsString, Mark>;
+
+/// Directory with what is installed for one group. Only root can enter it.
+pub(super) struct Installed(pub PathBuf);
+
+/// Spare copy while a build has it.
+pub(super) struct Loan {
+    spare: PathBuf,
+    checkout: PathBuf,
+    tops: BTreeMap<OsString, Marks>,
+}
+
+impl Installed {
+    /// Returns whether the original is whole, and was made from the inputs that `key` stands for.
+    pub(super) fn has(&self, key: &str) -> bool {
+        fs::read_to_string(self.0.join(KEY)).is_ok_and(|it| it == key)
+            && self.0.join(ORIGINAL).is_dir()
+    }
+
+    /// Deletes the installation.
+    pub(super) fn clear(&self) -> io::Result<()> {
+        remove(&self.0.join(KEY))?;
+        fs::File::open(&self.0)?.sync_all()?;
+        [MARKS, SPARE, ORIGINAL].iter().try_for_each(|name| remove(&self.0.join(name)))
+    }
+
+    /// Makes the directory of a finished installation the original, after [`Self::clear`].
+    pub(super) fn put(&self, made: &Path, key: &str) -> io::Result<()> {
+        fs::rename(made, self.0.join(ORIGINAL))?;
+        kernel::sync_file_system(&fs::File::open(&self.0)?)?;
+        Access::Private.write(self.0.join(KEY), key)
+    }
+
+    /// Adds the installed files to the sources in `checkout`. They replace any of the same names.
+    pub(super) fn lend(&self, checkout: &Path) -> io::Result<Loan> {
+        let (original, boot) = (self.0.join(ORIGINAL), clock::boot()?);
+        let stored = fs::read(self.0.join(MARKS)).ok();
+        let stored = stored
+            .and_then(|it| codec::decode_large::<(BootId, BTreeMap<OsString, Marks>)>(&it).ok());
+        // The spare copy is never synced.
+        let mut earlier =
+            stored.filter(|(of, _)| *of == boot).map(|(_, it)| it).unwrap_or_default();
+        let mut loan = Loan {
+            spare: self.0.join(SPARE),
+            checkout: checkout.canonicalize()?,
+            tops: BTreeMap::new(),
+        };
+        for top in tops(&original, checkout)? {
+            let mut marks = earlier.remove(&top).unwrap_or_default();
+            remove(&checkout.join(&top))?;
+            // Without a spare copy on this file system, everything is missing.
+            let _ = fs::rename(loan.place_of(&top), checkout.join(&top));
+            let intact = prune(checkout, &top, &marks)?;
+            let has_parent = |path: &OsString| {
+                Path::new(path).parent().is_some_and(|it| intact.contains(it.as_os_str()))
+            };
+            let mut missing = Vec::from_iter(
+                marks.keys().filter(|it| !intact.contains(*it) && has_parent(it)).cloned(),
+            );
+            missing.extend(intact.is_empty().then(|| top.clone()));
+            copy(&original, checkout, &missing)?;
+            for path in missing {
+                walk(checkout, &path, |path, found| {
+                    marks.insert(path.to_owned(), Mark::of(found));
+                    Ok(true)
+                })?;
+            }
+            loan.tops.insert(top, marks);
+        }
+        remove(&loan.spare)?;
+        Access::Private.write(self.0.join(MARKS), codec::encode(&(boot, &loan.tops)))?;
+        Ok(loan)
+    }
+}
+
+impl Loan {
+    fn place_of(&self, top: &OsStr) -> PathBuf {
+        self.spare.join(blake3::hash(top.as_encoded_bytes()).to_hex().as_str())
+    }
+
+    /// Keeps a top for the next build, without anything that this one has written. `directory` has it in the place of the checkout.
+    pub(super) fn take_back(&self, top: &OsStr, directory: &Path) -> io::Result<()> {
+        let Some(marks) = self.tops.get(top).filter(|_| is_inside(directory, top)) else {
+            return Ok(());
+        };
+        if prune(directory, top, marks)?.is_empty() {
+            return Ok(());
+        }
+        Access::Private.directory(&self.spare)?;
+        fs::rename(directory.join(top), self.place_of(top))
+    }
+
+    /// Takes back all tops that the checkout still has.
+    pub(super) fn end(&self) -> io::Result<()> {
+        self.tops.keys().try_for_each(|top| self.take_back(top, &self.checkout))
+    }
+}
+
+/// Returns whether the way to the parent of `path` in `directory` has no link.
+pub(super) fn is_inside(directory: &Path, path: impl AsRef<Path>) -> bool {
+    path.as_ref().ancestors().skip(1).all(|it| is_directory(&directory.join(it)))
+}
+
+fn is_directory(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|it| it.is_dir())
+}
+
+/// Returns the highest entries of the original that are not directories in both.
+fn tops(original: &Path, checkout: &Path) -> io::Result<Vec<OsString>> {
+    let mut tops = Vec::new();
+    walk(original, OsStr::new(""), |path, found| {
+        // Stale packages of a laptop would hide those of the lock file.
+        let is_shared = found.is_dir()
+            && !Path::new(path).ends_with("node_modules")
+            && is_directory(&checkout.join(path));
+        tops.extend((!is_shared).then(|| path.to_owned()));
+        Ok(is_shared)
+    })?;
+    Ok(tops)
+}
+
+/// Deletes the entries of a top that differ from their marks, and returns the others.
+fn prune(directory: &Path, top: &OsStr, marks: &Marks) -> io::Result<BTreeSet<OsString>> {
+    let mut intact = BTreeSet::new();
+    walk(directory, top, |path, found| match marks.get(path) == Some(&Mark::of(found)) {
+        true => Ok(intact.insert(path.to_owned())),
+        false => remove(&directory.join(path)).map(|()| false),
+    })?;
+    Ok(intact)
+}
+
+/// Visits `top`, if it exists, and the entries of each directory for which `visit` returns true.
+fn walk(
+    directory: &Path,
+    top: &OsStr,
+    mut visit: impl FnMut(&OsStr, &Metadata) -> io::Result<bool>,
+) -> io::Result<()> {
+    let mut left = match directory.join(top).symlink_metadata() {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        found => vec![(PathBuf::from(top), found?)],
+    };
+    while let Some((path, found)) = left.pop() {
+        if visit(path.as_os_str(), &found)? && found.is_dir() {
+            for entry in fs::read_dir(directory.join(&path))? {
+                let entry = entry?;
+                left.push((path.join(entry.file_name()), entry.metadata()?));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Copies paths from one directory to the same places in another, with their owners, modes and times.
+pub(super) fn copy(from: &Path, to: &Path, paths: &[impl AsRef<OsStr>]) -> io::Result<()> {
+    for some in paths.chunks(COPIED_AT_ONCE) {
+        let mut cp = Command::new("cp");
+        // With hard links, the deletion of one name would change the stamp of the other.
+        cp.args([
+            "-RP",
+            "--preserve=mode,ownership,timestamps",
+            "--reflink=auto",
+            "--parents",
+            "--",
+        ]);
+        let ended = cp.args(some).arg(to).current_dir(from).output()?;
+        if !ended.status.success() {
+            let said = String::from_utf8_lossy(&ended.stderr);
+            return Err(io::Error::other(said.lines().next().unwrap_or("cp was killed")));
+        }
+    }
+    Ok(())
+}
+
+/// Removes whatever is at a path.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    let removed = if is_directory(path) { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    const SOURCES: &str = "mkdir vendor; echo own >vendor/own; echo lock >lock";
+    const INSTALL: &str = "mkdir -p modules/a/deep modules/b modules/still vendor/gems; ln -s a/file modules/link; echo newer >lock
+        for name in modules/a/file modules/a/deep/file modules/b/file modules/still/file vendor/gems/file; do echo $name >$name; done";
+    const LISTING: &str = "find . -mindepth 1 -printf '%p %y %m %l\\n' | sort; grep -r '' . | sort";
+
+    const BUILDS: [&str; 12] = [
+        "true",
+        "echo secret >>modules/a/file",
+        "sleep 0.02; cp -p modules/b/file modules/a/file",
+        "mkdir modules/.cache; echo secret >modules/.cache/x",
+        "rm -r modules/a",
+        "rm modules/a/deep/file",
+        "mv modules/a x; mv modules/b modules/a; mv x modules/b",
+        "chmod 700 modules/b",
+        "ln -sfn b/file modules/link",
+        "rm -r modules/b; ln -s ../../outside modules/b",
+        "rm -r vendor; ln -s ../outside vendor",
+        "echo secret >lock",
+    ];
+
+    fn run(directory: &Path, script: &str) -> String {
+        fs::create_dir_all(directory).unwrap();
+        let ended =
+            Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
+        assert!(ended.status.success(), "{script}: {ended:?}");
+        String::from_utf8(ended.stdout).unwrap()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(16))]
+
+        #[test]
+        fn each_build_begins_as_a_clean_one_whatever_those_before_it_have_done(
+            builds in prop::collection::vec((select(&BUILDS[..]), prop::bool::weighted(0.8)), 5),
+        ) {
+            let root = tempfile::tempdir().unwrap();
+            let [kept, checkout, clean, outside] = ["kept", "checkout", "clean", "outside"].map(|it| root.path().join(it));
+            let wanted = run(&clean, &format!("{SOURCES}; {INSTALL}; {LISTING}"));
+            run(&outside, "mkdir gems; touch file gems/file");
+            run(&kept.join(ORIGINAL), INSTALL);
+            let (installed, mut last) = (Installed(kept.clone()), None);
+            for (build, ends_well) in builds {
+                run(&checkout, SOURCES);
+                let loan = installed.lend(&checkout).unwrap();
+                prop_assert_eq!(&run(&checkout, LISTING), &wanted);
+                let stamp = Stamp::of(&checkout.join("modules/still/file").metadata().unwrap());
+                prop_assert!(last.is_none_or(|it| it == stamp), "an untouched file was copied again");
+                run(&checkout, build);
+                last = ends_well.then(|| loan.end().unwrap()).map(|()| stamp);
+                remove(&checkout).unwrap();
+                run(&kept, "test -e ../outside/file; test -e ../outside/gems/file; ! grep -r secret .");
+            }
+        }
+    }
+}
