@@ -99,6 +99,9 @@ pub fn options_for(mutant: Mutant) -> Options {
         | Mutant::VariablesByAnyOperator => {
             return Options { hosts: 5, settings: true, ..Options::default() };
         }
+        Mutant::PortionByAnybody | Mutant::QuotaIgnored => {
+            return Options { hosts: 5, portions: true, ..Options::default() };
+        }
         Mutant::StaleSettingsStay => return scenario!("missed-secret.toml"),
         Mutant::StaleServes => return scenario!("rollback-past-the-dead.toml"),
         Mutant::TooManyAbsent | Mutant::AbsentWhileUsed => return scenario!("absent-servers.toml"),
@@ -109,7 +112,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 95] = [
+pub const MUTANTS: [Mutant; 97] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -139,6 +142,8 @@ pub const MUTANTS: [Mutant; 95] = [
     Mutant::TaskForgotten,
     Mutant::OrderByAnybody,
     Mutant::SignatureUnchecked,
+    Mutant::PortionByAnybody,
+    Mutant::QuotaIgnored,
     Mutant::GateWithoutResult,
     Mutant::GateTooEarly,
     Mutant::WeightIgnored,

@@ -48,6 +48,9 @@ struct Args {
     /// Let servers come and go, behind a balancer. Odd seeds have no operators.
     #[arg(long, global = true, conflicts_with_all = ["upgrades", "site"])]
     churn: bool,
+    /// Let seeds send portions before they announce a release.
+    #[arg(long, global = true)]
+    portions: bool,
     /// Seeds to run in parallel, or threads for a large mesh. Defaults to the number of processors.
     #[arg(long, global = true)]
     threads: Option<usize>,
@@ -164,6 +167,7 @@ fn main() -> anyhow::Result<()> {
         site: args.site,
         settings: args.settings,
         churn: args.churn,
+        portions: args.portions,
         ..Options::default()
     };
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);

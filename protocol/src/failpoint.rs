@@ -38,6 +38,8 @@ pub enum Failpoint {
     Prepared,
     /// The journal names the other slot; the balancer was not told yet.
     Shifted,
+    /// A seed has read all files; their manifest does not exist yet.
+    AllRead,
     /// Half of a release's chunks have arrived.
     HalfFetched,
     /// A release is complete and synced, but not yet at its final path.
@@ -68,7 +70,7 @@ pub enum Failpoint {
 
 impl Failpoint {
     /// All failpoints.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::Granted,
         Self::Begun,
         Self::BegunRecorded,
@@ -85,6 +87,7 @@ impl Failpoint {
         Self::Closed,
         Self::Prepared,
         Self::Shifted,
+        Self::AllRead,
         Self::HalfFetched,
         Self::Synced,
         Self::Renamed,

@@ -112,6 +112,10 @@ pub enum Mutant {
     AssetsUnshared,
     /// A publisher's signature is accepted for any release.
     SignatureUnchecked,
+    /// A server fetches a portion that no publisher has signed.
+    PortionByAnybody,
+    /// A server takes portions beyond its quota.
+    QuotaIgnored,
     /// An order takes effect without the signature of an operator.
     OrderByAnybody,
     /// A daemon gets a log entry of a level that it does not understand, and goes on without it.
@@ -227,6 +231,7 @@ pub fn set_everywhere(mutant: Mutant) {
 
 /// Returns whether `mutant` is enabled in this thread.
 #[cfg(feature = "mutants")]
+#[inline]
 pub fn active(mutant: Mutant) -> bool {
     ACTIVE.get() == Some(mutant) || EVERYWHERE.get() == Some(&mutant)
 }

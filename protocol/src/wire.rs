@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::balancer::TrafficUpdate;
 use crate::agent::report::Report;
 use crate::agent::visit::VisitWord;
+use crate::artifact::portion::SignedPortion;
 use crate::codec::Variant;
 use crate::consensus::VoterMessage;
 use crate::fleet::command::Candidate;
@@ -72,6 +73,8 @@ pub enum Message {
     Addresses(NodeId, #[serde(with = "Variant::<4>")] Vec<Address>),
     /// From the leader to a server of a group whose new instance fails its visit, or is out of a balancer's reach.
     Visit(GroupName, #[serde(with = "Variant::<5>")] VisitWord),
+    /// From a seed to its neighbors: chunks that can be fetched before their release is announced.
+    Portion(#[serde(with = "Variant::<5>")] SignedPortion),
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use baton_protocol::agent::controller::TrafficHook;
 use baton_protocol::agent::shutdown;
 use baton_protocol::fleet::job::RunId;
-use baton_protocol::id::PermitId;
+use baton_protocol::id::{PermitId, ReleaseId};
 use baton_protocol::membership::Address;
 use baton_protocol::node::{Answer, Failure, Operation};
 use baton_protocol::slot::Slot;
@@ -21,6 +21,8 @@ pub(crate) type Host = usize;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
+    /// A slow seed has read all of a release.
+    Read { host: Host, release: ReleaseId },
     /// A single daemon gets news.
     News(Host, News),
     /// A dial succeeds or fails.

@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use baton_protocol::agent::releases::{StoreCommand, StoreEvent};
+use baton_protocol::artifact::portion::PortionCommand;
 use baton_protocol::disk::Batch;
 use baton_protocol::membership::ConnectionCommand;
 use baton_protocol::mutant::{self, Mutant};
@@ -14,6 +15,7 @@ use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::faults::fault::Fault;
 use crate::faults::timed_effects::TimedEffect;
+use crate::invariants::portions;
 use crate::run::mesh::site;
 
 impl World {
@@ -74,6 +76,7 @@ impl World {
     fn store_command(&mut self, host: Host, command: StoreCommand) -> Option<StoreEvent> {
         let text = match &command {
             StoreCommand::Begin { header } => format!("Begin {:?}", header.id()),
+            StoreCommand::Portion(PortionCommand::Reserve(id, _)) => format!("Reserve {id:?}"),
             other => format!("{other:?}"),
         };
         self.note(&format!("host {host} store {text}"));
@@ -81,6 +84,12 @@ impl World {
         let release = match &command {
             StoreCommand::Begin { header } => header.id(),
             StoreCommand::Prepare { release } | StoreCommand::Seal { release } => *release,
+            StoreCommand::Portion(_) => {
+                let event = machine.store.command(&self.catalog, command);
+                let held = machine.store.received_portions(machine.config.node);
+                self.judge.check(portions::check(host, held, |id| self.portions.contains_key(&id)));
+                return event;
+            }
             StoreCommand::Retain { .. } | StoreCommand::Check { .. } => {
                 return machine.store.command(&self.catalog, command);
             }

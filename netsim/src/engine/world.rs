@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use baton_protocol::artifact::header::ChunkRef;
 use baton_protocol::id::{LogIndex, NodeId, NodeName, ReleaseId};
 use baton_protocol::machine::Machine as _;
 use baton_protocol::membership::Address;
@@ -46,6 +47,8 @@ pub(crate) struct World {
     pub(crate) addresses: HashMap<Address, Host>,
     pub(crate) net: Net,
     pub(crate) catalog: Catalog,
+    /// Chunks of each portion that a publisher has signed.
+    pub(crate) portions: BTreeMap<ReleaseId, Arc<[ChunkRef]>>,
     pub(crate) trace: Trace,
     pub(crate) judge: Judge,
     pub(crate) triggered_actions: Vec<TriggeredAction>,
@@ -104,6 +107,7 @@ impl World {
             addresses: (0..shape.hosts).map(|host| (address(host), host)).collect(),
             net: Net::new(shape.latency),
             catalog: Catalog::new(),
+            portions: BTreeMap::new(),
             trace: Trace::new(loud),
             judge: Judge::default(),
             triggered_actions: Vec::new(),
@@ -201,6 +205,7 @@ impl World {
                 }
             }
             Event::Dialled { host, daemon_run, address } => self.dialled(host, daemon_run, address),
+            Event::Read { host, release } => self.read(host, release),
             Event::Cut { conn } => self.cut(conn),
             Event::KeepAlive { conn } if self.net.is_held(conn) => self.cut(conn),
             Event::Flow { version } if self.bulk.is_current(version) => self.flow(),

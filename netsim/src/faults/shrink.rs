@@ -19,6 +19,7 @@ impl Failure {
             jobs,
             site,
             churn,
+            portions,
             settings,
             mutant,
             without,
@@ -41,6 +42,7 @@ impl Failure {
                 words.extend(jobs.then(|| "--jobs".to_owned()));
                 words.extend(site.then(|| "--site".to_owned()));
                 words.extend(churn.then(|| "--churn".to_owned()));
+                words.extend(portions.then(|| "--portions".to_owned()));
                 words.extend(settings.then(|| "--settings".to_owned()));
             }
         }

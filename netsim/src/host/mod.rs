@@ -13,6 +13,7 @@ pub mod gates;
 mod hooks;
 pub mod jobs;
 pub mod lifecycle;
+mod portions;
 pub mod service;
 pub mod service_steps;
 pub mod shared_socket;

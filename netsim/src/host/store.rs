@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use baton_protocol::agent::releases::{Contents, StoreCommand, StoreEvent};
 use baton_protocol::artifact::header::{ChunkRef, SignedHeader};
-use baton_protocol::id::{ChunkHash, ReleaseId};
+use baton_protocol::artifact::portion::{Portion, PortionCommand, PortionEvent};
+use baton_protocol::id::{ChunkHash, NodeId, ReleaseId};
 use baton_protocol::rng::Rng;
 use baton_protocol::swarm::{Bitmap, ObjectId, Part};
 use serde::Deserialize;
@@ -68,6 +69,8 @@ pub(crate) struct Store {
     kept: BTreeMap<ReleaseId, Kept>,
     /// Seeded releases that no `Retain` has named yet. They stay, as in the real store, because the daemon may not know them.
     unheard: BTreeSet<ReleaseId>,
+    /// Portions, each with the chunks that are here.
+    portions: BTreeMap<ReleaseId, (Portion, BTreeSet<u32>)>,
 }
 
 impl Store {
@@ -86,8 +89,22 @@ impl Store {
         StoreEvent::Present { header, contents, origin: true }
     }
 
-    /// Returns the event that tells a starting daemon what is staged.
-    pub(crate) fn found(&self, catalog: &Catalog) -> StoreEvent {
+    /// Stores a portion that this host has read.
+    pub(crate) fn cut(&mut self, id: ReleaseId, portion: &Portion) {
+        self.portions.insert(id, (portion.clone(), (0..portion.chunks.len() as u32).collect()));
+    }
+
+    /// Returns the portions that other nodes than `own` have offered.
+    pub(crate) fn received_portions(
+        &self,
+        own: NodeId,
+    ) -> impl Iterator<Item = (ReleaseId, &Portion)> {
+        self.portions.iter().map(|(id, (it, _))| (*id, it)).filter(move |(_, it)| it.seed != own)
+    }
+
+    /// Returns the event that tells a starting daemon what is staged. No portion outlasts a daemon.
+    pub(crate) fn found(&mut self, catalog: &Catalog) -> StoreEvent {
+        self.portions.clear();
         let made = self.sealed().filter_map(|id| catalog.get(&id));
         let staged = made.map(|made| (made.signed.clone(), made.contents.clone())).collect();
         StoreEvent::Found { staged }
@@ -109,6 +126,9 @@ impl Store {
 
     /// Returns whether the chunk is here and intact.
     pub(crate) fn has(&self, object: ObjectId, index: u32) -> bool {
+        if let Some((_, here)) = self.portions.get(&object.release) {
+            return here.contains(&index);
+        }
         self.kept.get(&object.release).is_some_and(|kept| match object.part {
             Part::Manifest => kept.manifest.contains(&index),
             Part::Content => kept.content.contains(&index) && !kept.rotten.contains(&index),
@@ -166,6 +186,10 @@ impl Store {
 
     /// Writes a verified chunk, if there is room prepared for its release.
     pub(crate) fn put(&mut self, object: ObjectId, index: u32) -> bool {
+        if let Some((_, here)) = self.portions.get_mut(&object.release) {
+            here.insert(index);
+            return true;
+        }
         let Some(kept) = self.kept.get_mut(&object.release) else { return false };
         match object.part {
             Part::Manifest => kept.manifest.insert(index),
@@ -200,6 +224,14 @@ impl Store {
                 let damage = self.is_rotten(release).then(|| "a file has changed".to_owned());
                 Some(StoreEvent::Checked { release, damage })
             }
+            StoreCommand::Portion(PortionCommand::Reserve(id, portion)) => {
+                self.portions.entry(id).or_insert_with(|| (portion.clone(), BTreeSet::new()));
+                Some(StoreEvent::Portion(PortionEvent::Reserved(id, portion)))
+            }
+            StoreCommand::Portion(PortionCommand::Discard(service)) => {
+                self.portions.retain(|_, (it, _)| it.service != service);
+                None
+            }
             StoreCommand::Prepare { release } => Some(self.prepare(catalog, release)),
             StoreCommand::Seal { release } => Some(self.seal(catalog, release)),
         }
@@ -228,7 +260,7 @@ impl Store {
         StoreEvent::Prepared { release, contents: made.contents.clone(), have }
     }
 
-    /// Returns the chunks of sealed releases, which need not be fetched again.
+    /// Returns the chunks of sealed releases and of portions, which need not be fetched again.
     fn hashes(&self, catalog: &Catalog) -> BTreeSet<ChunkHash> {
         let sealed = self.kept.iter().filter(|(_, kept)| kept.sealed);
         let made = sealed.filter_map(|(id, kept)| Some((catalog.get(id)?, kept)));
@@ -236,7 +268,11 @@ impl Store {
             let chunks = (0..).zip(made.contents.chunks.iter());
             chunks.filter(|(index, _)| !kept.rotten.contains(index)).map(|(_, chunk)| chunk.hash)
         });
-        sound.collect()
+        let early = self
+            .portions
+            .values()
+            .flat_map(|(it, here)| here.iter().map(|at| it.chunks[*at as usize].hash));
+        sound.chain(early).collect()
     }
 
     fn seal(&mut self, catalog: &Catalog, release: ReleaseId) -> StoreEvent {

@@ -28,6 +28,7 @@ mod log;
 mod maintenance;
 mod operators;
 mod port;
+pub(crate) mod portions;
 mod presence;
 mod proofs;
 mod publishers;
@@ -158,7 +159,7 @@ impl Judge {
         }
     }
 
-    fn check(&mut self, result: Result<(), String>) {
+    pub(crate) fn check(&mut self, result: Result<(), String>) {
         if let Err(reason) = result {
             self.fail(&reason);
         }

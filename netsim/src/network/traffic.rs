@@ -140,10 +140,10 @@ impl World {
         if self.lies_in_bulk(from, to, object, index) {
             return;
         }
-        let chunk = self
-            .catalog
-            .get(&object.release)
-            .and_then(|made| made.chunks(object.part).get(usize::try_from(index).ok()?));
+        let chunks = self.catalog.get(&object.release).map(|made| made.chunks(object.part));
+        let chunk = chunks
+            .or_else(|| self.portions.get(&object.release))
+            .and_then(|it| it.get(index as usize));
         let chunk = chunk.filter(|_| self.hosts[from].store.has(object, index)).copied();
         let Some((conn, chunk)) = self.net.between(from, to).zip(chunk) else {
             let delay = Duration::from_millis(1);
@@ -223,6 +223,9 @@ impl World {
         if machine.full {
             let (release, reason) = (object.release, "no space left on device".to_owned());
             return Some(Input::Store(StoreEvent::Failed { release, reason }));
+        }
+        if self.portions.contains_key(&object.release) {
+            self.tally.happened("chunk before its release");
         }
         let verified = TransferEvent::Verified { from, object, index };
         machine.store.put(object, index).then_some(Input::Transfer(verified))

@@ -66,7 +66,7 @@ impl Voters {
 
 pub(crate) struct Mesh {
     root: SecretKey,
-    signer: Signer,
+    pub(crate) signer: Signer,
     /// Whether releases have static files.
     pub(crate) assets: bool,
     /// Reaction of the releases to connections that outlast a drain.
@@ -325,12 +325,14 @@ pub(crate) fn mesh_name() -> MeshName {
 
 /// Returns the name of the group of files that some meshes have on the same hosts.
 pub(crate) fn site() -> GroupName {
-    name("www")
+    thread_local!(static NAME: GroupName = name("www"));
+    NAME.with(Clone::clone)
 }
 
 /// Returns the name of the service's group.
 pub(crate) fn group() -> GroupName {
-    name("web")
+    thread_local!(static NAME: GroupName = name("web"));
+    NAME.with(Clone::clone)
 }
 
 /// Returns the name of the only gate.

@@ -46,6 +46,8 @@ pub struct Options {
     pub settings: bool,
     /// Whether servers come and go. Odd seeds then have no operators.
     pub churn: bool,
+    /// Whether seeds send portions before they announce a release.
+    pub portions: bool,
     /// Deliberate mistake to make.
     pub mutant: Option<Mutant>,
     /// Items of the fault plan to leave out.
@@ -69,6 +71,7 @@ impl Default for Options {
             site: false,
             settings: false,
             churn: false,
+            portions: false,
             mutant: None,
             without: BTreeSet::new(),
             story: None,

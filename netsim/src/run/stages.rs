@@ -275,8 +275,12 @@ impl Director {
         };
         let made = world.mesh.release(self.sequence, behavior, tasks, &mut rng);
         let (release, header) = (made.signed.id(), made.signed.clone());
-        world.seed(host, made);
-        ask(world, host, Operation::Register { header });
+        if self.options.portions {
+            world.seed_slowly(host, made);
+        } else {
+            world.seed(host, made);
+            ask(world, host, Operation::Register { header });
+        }
         let operation = Box::new(deploy_of(release));
         world.after(Duration::from_secs(3), Event::Operate { host, operation, tries: 0 });
         self.releases.push(release);

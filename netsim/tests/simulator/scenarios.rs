@@ -70,6 +70,8 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::StaleSettingsStay, "rule Settings"),
         (Mutant::TooManyAbsent, "servers are absent"),
         (Mutant::AbsentWhileUsed, "becomes absent while it gets users"),
+        (Mutant::PortionByAnybody, "one that no publisher has signed"),
+        (Mutant::QuotaIgnored, "beyond its quota"),
         (Mutant::JobTwice, "twice"),
         (Mutant::JobForgotten, "twice"),
         (Mutant::JobBesideItself, "beside that of host"),

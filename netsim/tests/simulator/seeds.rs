@@ -190,6 +190,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::StaleSettingsStay
         | Mutant::SecretForAnyMember
         | Mutant::VariablesByAnyOperator
+        | Mutant::PortionByAnybody
+        | Mutant::QuotaIgnored
         | Mutant::VoterIdReused => 10,
         // A third of all seeds catch the first one, and by chance none of the first thirteen.
         Mutant::PermitExpires
@@ -239,6 +241,15 @@ fn deliberate_mistakes_are_caught() {
     };
     let missed = Vec::from_iter(MUTANTS.into_iter().filter(is_quick).filter(|it| !is_caught(*it)));
     assert!(missed.is_empty(), "not caught within their seeds: {missed:?}");
+}
+
+#[test]
+fn every_property_holds_while_portions_travel_before_their_releases() {
+    let options = Options { hosts: 6, portions: true, ..Options::default() };
+    for seed in 1..=4 {
+        let steps = run(seed, &options).unwrap().tally.steps;
+        assert!(steps.contains_key("chunk before its release"), "seed {seed}: {steps:?}");
+    }
 }
 
 #[test]

@@ -96,6 +96,9 @@ const GATES_MAX: usize = 16;
 /// Results of tasks and other work that may wait.
 const RESULTS_MAX: usize = 16;
 
+/// Pause between two returns of unused memory to the system.
+const TIDY_EVERY: Duration = Duration::from_secs(15);
+
 /// Starts a node. Without systemd, `shim` runs its services. Returns its handle, and a future that must be polled. When
 /// that is dropped the node ends, and its services go on.
 ///
@@ -319,6 +322,8 @@ impl Driver {
         wall.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut addresses = interval(whereabouts::LOOK_EVERY);
         addresses.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tidying = interval(TIDY_EVERY);
+        tidying.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for group in self.config.groups.keys() {
             self.means.services.take_offer(group, self.node.offer(group));
         }
@@ -356,6 +361,7 @@ impl Driver {
                     }
                     self.feed(Input::Balancer(group, status));
                 }
+                Some(news) = self.seeded.next() => self.take_seed_news(news),
                 Some(event) = from.events.recv() => self.take_net_event(event),
                 Some(ticket) = from.failed_uploads.recv() => self.upload_failed(ticket),
                 Some(request) = from.requested.recv() => self.take_request(request),
@@ -368,13 +374,23 @@ impl Driver {
                     self.feed(Input::WallClock(clock::wall()));
                     self.reserve_places();
                 }
+                _ = tidying.tick() => self.give_back_memory(),
                 _ = addresses.tick() => self.follow_addresses(),
                 Some(stored) = from.stored.recv() => self.take_stored(stored),
-                Some(news) = self.seeded.next() => self.take_seed_news(news),
                 () = wake => self.feed(Input::Timeout),
             }
         }
         Err(NodeError::StartsAgain)
+    }
+
+    /// Returns the memory that the last transfers have used, unless one is under way.
+    fn give_back_memory(&self) {
+        if self.seeded.is_idle()
+            && self.node.agent().library().fetching().next().is_none()
+            && self.uploads.rest()
+        {
+            tokio::task::spawn_blocking(baton_host::kernel::give_back_memory);
+        }
     }
 
     /// Has HAProxy read more often when the log grows while a permit has begun, because a drain may wait for the readings.

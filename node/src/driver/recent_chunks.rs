@@ -11,24 +11,28 @@ const CHUNKS_MAX: usize = 16;
 /// Size of the largest chunk that is kept: that of a release of up to 64 GiB.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
-type Chunk = (ObjectId, u32, Vec<u8>);
+type Chunk = (ObjectId, u32, Arc<Vec<u8>>);
 
 /// Verified chunks, the oldest first. Clones share the same data.
 #[derive(Clone, Default)]
 pub(super) struct RecentChunks(Arc<Mutex<VecDeque<Chunk>>>);
 
 impl RecentChunks {
-    pub(super) fn get(&self, object: ObjectId, index: u32) -> Option<Vec<u8>> {
+    pub(super) fn get(&self, object: ObjectId, index: u32) -> Option<Arc<Vec<u8>>> {
         let chunks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let found = chunks.iter().find(|(of, at, _)| (*at, *of) == (index, object));
-        found.map(|(.., bytes)| bytes.clone())
+        found.map(|(.., bytes)| Arc::clone(bytes))
     }
 
-    pub(super) fn add(&self, object: ObjectId, index: u32, bytes: &[u8]) {
+    pub(super) fn clear(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    pub(super) fn add(&self, object: ObjectId, index: u32, bytes: &Arc<Vec<u8>>) {
         if bytes.len() > CHUNK_BYTES_MAX {
             return;
         }
-        let chunk = (object, index, bytes.to_vec());
+        let chunk = (object, index, Arc::clone(bytes));
         let mut chunks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if chunks.len() >= CHUNKS_MAX {
             chunks.pop_front();

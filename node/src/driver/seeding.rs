@@ -1,13 +1,14 @@
 //! Seeds: directories are packed into releases, and release files are read, beside the node's loop.
 
 use std::cell::Cell;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use baton_protocol::agent::releases::StoreEvent;
 use baton_protocol::artifact::header::SignedHeader;
+use baton_protocol::artifact::portion::{Portion, PortionEvent};
 use baton_protocol::fleet::event::Refusal;
-use baton_protocol::id::MeshId;
+use baton_protocol::id::{MeshId, NodeId};
 use baton_protocol::level::Level;
 use baton_protocol::node::{Input, Node};
 use baton_protocol::trust::credential::{KnownCredentials, Signer};
@@ -23,7 +24,7 @@ use baton_files::error::{SourceError, StoreError};
 use baton_files::runnable::check_runnable;
 use baton_host::clock;
 use baton_host::config::UnitConfig;
-use baton_host::store::{PackProgress, PackRequest, Packed, ReleaseFile, Store};
+use baton_host::store::{Outlet, PackProgress, PackRequest, Packed, ReleaseFile, Store};
 use baton_service::container::Engines;
 
 /// How long a seed waits for the removal of an older release. Then it tries again in any case.
@@ -34,7 +35,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// News of a seed for the node's loop.
 pub(super) enum News {
-    /// The release is offered, or has failed after that.
+    /// A portion or the release is offered, or that has failed.
     Store(StoreEvent),
     Ended(Outcome),
 }
@@ -66,7 +67,7 @@ impl Inbox {
     }
 
     pub(super) fn new(packing: Packing) -> Self {
-        // All news belongs to a request of the API, so the number of requests limits the queue.
+        // All news belongs to a request of the API, so the number of requests and the quota of portions limit the queue.
         let (tell, told) = mpsc::unbounded_channel();
         Self { tell, told, packing }
     }
@@ -114,6 +115,7 @@ impl Driver {
         let context = SeedContext {
             store: Arc::clone(&self.means.store),
             publisher: self.means.publisher.clone(),
+            node: self.node.id(),
             mesh: self.node.config().mesh,
             level: self.node.fleet().level(),
             credentials: self.node.fleet().credentials().clone(),
@@ -171,6 +173,7 @@ impl Driver {
 struct SeedContext {
     store: Arc<Store>,
     publisher: Option<Arc<Signer>>,
+    node: NodeId,
     mesh: MeshId,
     level: Level,
     credentials: KnownCredentials,
@@ -208,7 +211,7 @@ impl SeedContext {
         &self,
         seed: &Seed,
         note: &(dyn Fn(PackProgress) + Sync),
-        tell: &dyn Fn(StoreEvent),
+        tell: &(dyn Fn(StoreEvent) + Sync),
     ) -> Result<Seeded, SeedError> {
         let publisher = self.publisher.as_ref().ok_or(SeedError::NotAPublisher)?;
         let named = check_runnable(&seed.source, self.has_adopted_unit())?;
@@ -250,7 +253,27 @@ impl SeedContext {
                 tell(StoreEvent::Failed { release, reason: error.to_string() })
             });
         };
-        let packed = self.store.pack_and_offer(&request, note, &offer);
+        let portioned = OnceLock::new();
+        let send = &|signed, portion: Portion| {
+            portioned.get_or_init(|| portion.service.clone());
+            tell(StoreEvent::Portion(PortionEvent::Cut(signed, portion)));
+        };
+        let end_portions = || {
+            portioned
+                .get()
+                .into_iter()
+                .for_each(|it| tell(StoreEvent::Portion(PortionEvent::Ended(it.clone()))))
+        };
+        let outlet = Outlet { seed: self.node, signer: publisher, send };
+        let packed = self.store.pack_and_offer(&request, note, Some(outlet), &|packed| {
+            end_portions();
+            offer(packed);
+        });
+        end_portions();
+        if packed.is_err() && portioned.get().is_some() {
+            // The open files would keep their room on the disk from the next attempt.
+            self.store.discard_portions(portioned.get());
+        }
         // Another seed of the same files may have succeeded.
         let is_lost = offered.get().is_some_and(|it| !self.store.is_staged(it));
         let packed = packed.inspect_err(|error| {
@@ -330,6 +353,7 @@ mod tests {
                 Rights::all(),
                 None,
             ))),
+            node: NodeId(key.public()),
             mesh: MeshId(key.public()),
             credentials: KnownCredentials::default(),
             known: Vec::new(),

@@ -5,6 +5,7 @@ use std::sync::mpsc::Sender;
 
 use baton_protocol::agent::releases::{CheckScope, Contents, StoreCommand, StoreEvent};
 use baton_protocol::artifact::manifest::Manifest;
+use baton_protocol::artifact::portion::{PortionCommand, PortionEvent};
 use baton_protocol::id::{NodeId, ReleaseId};
 use baton_protocol::swarm::{ObjectId, Part};
 use tokio::sync::mpsc;
@@ -18,7 +19,7 @@ use baton_service::container::Engines;
 const STORED_MAX: usize = 256;
 
 /// Bytes up to which waiting chunks are written before the loop is woken with their results.
-const GATHERED_BYTES: usize = 128 * 1024;
+const GATHERED_BYTES: usize = 512 * 1024;
 
 /// Result of the store's work.
 #[derive(Debug)]
@@ -144,6 +145,19 @@ fn apply(
             let _ = checks.send((release, scope));
             return None;
         }
+        StoreCommand::Portion(PortionCommand::Reserve(id, portion)) => {
+            let reserved = store.reserve_portion(id, &portion);
+            let reserved = reserved.inspect_err(
+                |error| tracing::warn!(%error, "chunks wait until their release is whole"),
+            );
+            return reserved.ok()?.then_some(Stored::Event(StoreEvent::Portion(
+                PortionEvent::Reserved(id, portion),
+            )));
+        }
+        StoreCommand::Portion(PortionCommand::Discard(service)) => {
+            store.discard_portions(Some(&service));
+            return None;
+        }
         StoreCommand::Retain { keep } => {
             if let Err(error) = store.retain(&keep) {
                 tracing::warn!(%error, "removing releases");
@@ -180,7 +194,7 @@ fn prepare(store: &Store, engines: &Engines, release: ReleaseId) -> Result<Store
     Ok(StoreEvent::Prepared { release, contents: contents(store, release)?, have })
 }
 
-/// Writes a chunk, and some that wait behind it if it is small.
+/// Writes a chunk, and some that wait behind it.
 fn write_waiting(
     store: &Store,
     first: BulkEvent,
@@ -259,9 +273,9 @@ mod tests {
         for part in [Part::Manifest, Part::Content] {
             let manifest = part == Part::Manifest;
             let bytes = read(&store, ObjectId { release, part }, 0).unwrap();
-            let event = |bytes| BulkEvent {
+            let event = |bytes: Vec<u8>| BulkEvent {
                 from,
-                frame: BulkFrame { release, manifest, index: 0, bytes },
+                frame: BulkFrame { release, manifest, index: 0, bytes: bytes.into() },
                 room: Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap(),
             };
             let good = write(&store, event(bytes));

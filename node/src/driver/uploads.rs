@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use super::recent_chunks::RecentChunks;
 use super::storage;
 use crate::net::{BulkFrame, NetHandle};
+use baton_files::error::StoreError;
 use baton_host::store::Store;
 
 /// Waiting reads for which one more thread starts. Waking a thread costs more than reading a small chunk from the cache, but a slow
@@ -69,12 +70,15 @@ impl Sender {
         }
     }
 
-    fn read(&self, Upload { object, index, .. }: Upload) -> Option<Vec<u8>> {
+    fn read(&self, Upload { object, index, .. }: Upload) -> Option<Arc<Vec<u8>>> {
         self.recent.get(object, index).or_else(|| match storage::read(&self.store, object, index) {
             Ok(bytes) => {
+                let bytes = Arc::new(bytes);
                 self.recent.add(object, index, &bytes);
                 Some(bytes)
             }
+            // A portion may be deleted while its chunks wait here.
+            Err(StoreError::Unknown(_)) => None,
             Err(error) => {
                 tracing::warn!(%error, "a chunk cannot be served; to repair it: baton release scrub");
                 None
@@ -82,7 +86,7 @@ impl Sender {
         })
     }
 
-    fn send(&self, ticket: u64, upload: Upload, bytes: Option<Vec<u8>>) {
+    fn send(&self, ticket: u64, upload: Upload, bytes: Option<Arc<Vec<u8>>>) {
         if !bytes.is_some_and(|bytes| self.net.send_bulk(upload.to, ticket, frame(upload, bytes))) {
             let _ = self.failed.send(ticket);
         }
@@ -136,6 +140,11 @@ impl Uploads {
         self.under_way.remove(&ticket)
     }
 
+    /// Forgets the chunks in memory, unless an upload is under way. Returns whether it has.
+    pub(super) fn rest(&self) -> bool {
+        self.under_way.is_empty().then(|| self.sender.recent.clear()).is_some()
+    }
+
     /// Drops the uploads to a node that is gone.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.under_way.retain(|_, upload| upload.to != node);
@@ -143,10 +152,10 @@ impl Uploads {
     }
 }
 
-fn frame(upload: Upload, mut bytes: Vec<u8>) -> BulkFrame {
+fn frame(upload: Upload, mut bytes: Arc<Vec<u8>>) -> BulkFrame {
     let Upload { object: ObjectId { release, part }, index, .. } = upload;
     if mutant::active(Mutant::ServesWrongBytes) {
-        bytes.reverse();
+        Arc::make_mut(&mut bytes).reverse();
     }
     BulkFrame { release, manifest: part == Part::Manifest, index, bytes }
 }

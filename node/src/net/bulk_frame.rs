@@ -1,5 +1,7 @@
 //! Frame of one chunk. The fuzzer includes this file, so it uses nothing else of this crate.
 
+use std::sync::Arc;
+
 use baton_protocol::id::ReleaseId;
 
 /// Bytes of a bulk frame before the chunk: release, part, index.
@@ -14,8 +16,8 @@ pub struct BulkFrame {
     pub manifest: bool,
     /// Position in the object.
     pub index: u32,
-    /// Content of the chunk.
-    pub bytes: Vec<u8>,
+    /// Content of the chunk, which the frames to several receivers share.
+    pub bytes: Arc<Vec<u8>>,
 }
 
 impl BulkFrame {
@@ -24,7 +26,7 @@ impl BulkFrame {
         let (release, rest) = header.split_first_chunk::<32>()?;
         let (part, rest) = rest.split_first()?;
         let (index, _) = rest.split_first_chunk::<4>()?;
-        let release = ReleaseId(*release);
+        let (release, bytes) = (ReleaseId(*release), Arc::new(bytes));
         Some(Self { release, manifest: *part == 0, index: u32::from_le_bytes(*index), bytes })
     }
 
@@ -49,11 +51,11 @@ mod tests {
             release: ReleaseId([7; 32]),
             manifest: false,
             index: 300,
-            bytes: vec![1; 10],
+            bytes: vec![1; 10].into(),
         };
         let header = frame.header();
         let golden = format!("2f000000{}012c010000", "07".repeat(32));
         assert_eq!(data_encoding::HEXLOWER.encode(&header), golden);
-        assert_eq!(BulkFrame::decode(&header[4..], frame.bytes.clone()), Some(frame));
+        assert_eq!(BulkFrame::decode(&header[4..], frame.bytes.to_vec()), Some(frame));
     }
 }

@@ -93,7 +93,7 @@ async fn control_passes_while_bulk_stands_still() {
             release: ReleaseId([3; 32]),
             manifest: false,
             index: 5,
-            bytes: bytes.clone(),
+            bytes: bytes.clone().into(),
         };
         assert!(a.net.handle.send_bulk(b.id, ticket, frame));
     }
@@ -234,7 +234,7 @@ async fn what_waits_for_a_busy_node_is_limited_by_its_bytes() {
             release: ReleaseId([3; 32]),
             manifest: false,
             index: 0,
-            bytes: vec![0; 16 << 20],
+            bytes: vec![0; 16 << 20].into(),
         };
         assert!(a.net.handle.send_bulk(b.id, ticket, frame));
     }

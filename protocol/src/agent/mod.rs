@@ -53,7 +53,9 @@ use crate::fleet::job::RunId;
 use crate::fleet::permit::PermitPhase;
 use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::task::TaskOutcome;
-use crate::id::{GateName, GroupName, Incarnation, MeshId, Nonce, PermitId, ReleaseId, Round};
+use crate::id::{
+    GateName, GroupName, Incarnation, MeshId, Nonce, PermitId, ReleaseId, Round, ServiceName,
+};
 use crate::level::Level;
 use crate::machine::Machine;
 use crate::rng::Rng;
@@ -271,6 +273,15 @@ impl Agent {
     /// Returns the manager of this node's releases.
     pub fn library(&self) -> &ReleaseManager {
         &self.library
+    }
+
+    /// Returns whether this node will fetch the next release of a service, and its newest one, if any, is `base`. Another one may
+    /// have the chunks that `base` lacks.
+    pub fn awaits_successor(&self, service: &ServiceName, base: Option<ReleaseId>) -> bool {
+        let own = self.library.headers().filter(|(_, it)| it.service == *service);
+        let newest = own.map(|(signed, it)| (it.sequence, signed.id())).max();
+        self.desired.histories.values().any(|it| it.service == *service)
+            && newest.is_none_or(|(_, id)| Some(id) == base && self.library.is_staged(id))
     }
 
     /// Returns whether this node has applied all entries from before the start of its daemon.

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::artifact::header::{ChunkRef, Header, SignedHeader};
+use crate::artifact::portion::{PortionCommand, PortionEvent};
 use crate::baton_toml::service::ServiceSpec;
 use crate::id::{MeshId, ReleaseId, ServiceName};
 use crate::swarm::{Bitmap, ObjectId, Part, Want};
@@ -64,6 +65,8 @@ pub enum StoreCommand {
         /// Releases to keep.
         keep: BTreeSet<ReleaseId>,
     },
+    /// Command about chunks that have no release yet.
+    Portion(PortionCommand),
 }
 
 /// Files that a check must read.
@@ -142,6 +145,8 @@ pub enum StoreEvent {
         /// Cause.
         reason: String,
     },
+    /// News of chunks that have no release yet.
+    Portion(PortionEvent),
 }
 
 fn count(chunks: &[ChunkRef]) -> u32 {
@@ -332,7 +337,7 @@ impl ReleaseManager {
                 self.outputs.push_back(ReleaseOutput::Changed(release));
             }
             StoreEvent::Checked { release, damage } => self.checked(release, damage),
-            StoreEvent::NoRoomToSeed { .. } => {}
+            StoreEvent::NoRoomToSeed { .. } | StoreEvent::Portion(_) => {}
             StoreEvent::NoRoom { release, reason, .. } | StoreEvent::Failed { release, reason } => {
                 let Some(local) = self.releases.get_mut(&release) else { return };
                 local.step = StagingStep::Failed { reason, again_at: now.after(RETRY_PAUSE) };

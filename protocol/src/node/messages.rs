@@ -82,6 +82,7 @@ impl Node {
                     self.tell_voter(now, consensus::Input::Message { from, message });
                 }
             }
+            Message::Portion(signed) => self.take_portion(now, from, &signed),
             Message::Dismissed(voter) => self.take_dismissal(now, from, voter),
             Message::Log(message) => self.take_log_message(now, from, message),
             Message::PullBatches(after) => {
@@ -130,7 +131,8 @@ impl Node {
     /// Returns whether a member may have the release of an object.
     pub(super) fn may_have(&self, node: NodeId, object: Option<ObjectId>) -> bool {
         object.is_none_or(|it| {
-            self.may_have_service(node, self.agent.library().service_name(it.release))
+            let service = self.agent.library().service_name(it.release);
+            self.may_have_service(node, service.or_else(|| self.portions.service_of(it)))
         })
     }
 

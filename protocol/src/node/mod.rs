@@ -18,7 +18,7 @@
 //! * `operations`: requests of people; [`requests`]: their repetition; `proposals`: commands on their way into the log;
 //!   `updates`: changes of the replicated state that the machines of this node must still be told
 //! * `levels`: what the other nodes understand, and the rise of the mesh's level
-//! * `outside_orders`: orders that were signed outside the mesh
+//! * `outside_orders`: orders that were signed outside the mesh; `portions`: chunks that travel before their release
 //! * `removals`: servers that are cut off at once; `takeover`: return after the majority of the voters was lost
 //! * `leadership`: the leader of the log; `own_voter`: the voter of this node; `voters`: which nodes are believed about
 //!   the log; `relay`: its way through a large mesh
@@ -34,6 +34,7 @@ mod messages;
 mod operations;
 mod outside_orders;
 mod own_voter;
+mod portions;
 mod proposals;
 mod registration;
 mod relay;
@@ -53,6 +54,7 @@ mod wiring;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::agent::releases::StoreEvent;
 use crate::agent::{self, Agent};
 use crate::assertion;
 use crate::codec;
@@ -111,6 +113,7 @@ pub struct Node {
     membership: Membership,
     gossip: Gossip,
     swarm: Swarm,
+    portions: portions::Portions,
     replica: Replica,
     relay: Relay,
     agent: Agent,
@@ -254,6 +257,7 @@ impl Node {
             Input::Control { from, frame } => self.take_frame(now, from, &frame),
             Input::Transfer(event) => self.swarm.handle(now, swarm::Input::Transfer(event)),
             Input::Persisted(token) => self.persisted(now, token),
+            Input::Store(StoreEvent::Portion(event)) => self.take_portion_event(now, event),
             Input::Store(event) => self.agent.handle(now, agent::Input::Store(event)),
             Input::Service(instance, event) => {
                 self.agent.handle(now, agent::Input::Service(instance, event));
@@ -313,6 +317,7 @@ impl Node {
         if let Some(voter) = self.voter.as_mut().filter(|voter| due(voter.poll_timeout())) {
             voter.handle(now, consensus::Input::Timeout);
         }
+        self.tend_portions(now);
         self.wake_relay(now);
         self.wake_coordinator(now);
         self.wake_requests(now);

@@ -282,6 +282,7 @@ impl Node {
             role: VoterRole::Follower { leader: None },
             wall_clock: UnixTime::default(),
             application: Application::default(),
+            portions: Default::default(),
             removals: stored.removals.into(),
             takeover: stored.takeover,
             entries_from: None,

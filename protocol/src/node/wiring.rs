@@ -220,7 +220,7 @@ impl Node {
                 agent::Output::Job(action) => self.outputs.push_back(Output::Job(action)),
                 agent::Output::Clear(group) => self.outputs.push_back(Output::Clear(group)),
                 agent::Output::Measure(gate) => self.outputs.push_back(Output::Measure(gate)),
-                agent::Output::Store(command) => self.outputs.push_back(Output::Store(command)),
+                agent::Output::Store(command) => self.command_store(now, command),
                 agent::Output::Want(want) => {
                     // An earlier request for the object may be based on another state, so it is dropped first.
                     self.swarm.handle(now, swarm::Input::Forget { object: want.object });

@@ -248,6 +248,9 @@ impl Swarm {
             self.cancel_upload(key);
         }
         self.take_news(id, node, None);
+        if let Some(link) = self.links.get_mut(&node) {
+            link.forget(id);
+        }
         if let Some(object) = self.objects.get_mut(&id) {
             object.drop_view(now, node);
         }

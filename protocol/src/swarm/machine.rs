@@ -98,6 +98,11 @@ impl Swarm {
         self.objects.get(&object).map(|object| &object.progress)
     }
 
+    /// Returns whether an object was seeded here, and some of its chunks have not reached a first receiver.
+    pub fn is_in_first_pass(&self, object: ObjectId) -> bool {
+        self.objects.get(&object).is_some_and(|it| it.seeding.is_some() && !it.revealed)
+    }
+
     /// Returns the objects that this node wants or serves, highest priority first.
     pub fn objects(&self) -> &[ObjectId] {
         &self.order

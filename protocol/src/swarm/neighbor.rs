@@ -185,6 +185,15 @@ impl SwarmNeighbor {
         sent.is_some()
     }
 
+    /// Frees the credit of an object's chunks, for which no receipt can come any more.
+    pub fn forget(&mut self, object: ObjectId) {
+        while let Some((&(_, index), _)) =
+            self.unacked.range((object, 0)..=(object, u32::MAX)).next()
+        {
+            self.acknowledged(object, index);
+        }
+    }
+
     /// Removes and returns the chunks whose receipt is long overdue. They no longer use up credit.
     pub fn expire(&mut self, now: Instant) -> Vec<(ObjectId, u32)> {
         let old = |sent: &Instant| now.since(*sent) >= UNACKED_AGE_MAX;

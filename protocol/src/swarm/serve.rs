@@ -119,7 +119,10 @@ impl Swarm {
         for (&id, object) in &mut self.objects {
             if !object.revealed && object.seeding.as_ref().is_some_and(|it| it.is_done()) {
                 object.revealed = true;
-                if id.part == Part::Content {
+                // A portion has no manifest.
+                if id.part == Part::Content
+                    && self.order.contains(&ObjectId { part: Part::Manifest, ..id })
+                {
                     tracing::info!(release = id.release.short(), "every chunk was sent once");
                     failpoint::reach(Failpoint::SeededOnce);
                 }

@@ -30,6 +30,8 @@ pub enum SignaturePurpose {
     SharedKey,
     /// Pass of an operator, with which a server may read the output of a group's service on other servers.
     OutputPass,
+    /// Portion of a release that a publisher is making.
+    Portion,
 }
 
 impl SignaturePurpose {
@@ -46,6 +48,7 @@ impl SignaturePurpose {
             Self::Batch => b"baton batch v1\0",
             Self::SharedKey => b"baton shared key v1\0",
             Self::OutputPass => b"baton output pass v1\0",
+            Self::Portion => b"baton portion v1\0",
         }
     }
 

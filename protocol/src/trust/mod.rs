@@ -16,6 +16,7 @@ pub mod chain;
 pub mod credential;
 pub mod key;
 mod passed_check;
+pub mod portion;
 pub mod recovery;
 pub mod release;
 pub mod sealing;

@@ -7,7 +7,8 @@ use super::*;
 use crate::agent::balancer::{AgentLink, BalancerReading, BalancerStatus, Server, Traffic};
 use crate::agent::gates::{GateReading, GateResult};
 use crate::agent::report::{Condition, ServiceReport};
-use crate::artifact::header::{Signature, SignedHeader};
+use crate::artifact::header::{ChunkRef, ReleaseSignature, Signature, SignedHeader};
+use crate::artifact::portion::Portion;
 use crate::codec;
 use crate::consensus::CommittedEntry;
 use crate::fleet::gate::GatedStage;
@@ -17,6 +18,7 @@ use crate::id::{
     ChunkHash, GroupName, Incarnation, LogIndex, NodeId, PermitId, ReleaseId, RolloutId, Round,
     Term,
 };
+use crate::level::Level;
 use crate::swarm::{Bitmap, ObjectId, Part};
 use crate::trust;
 use crate::trust::key::SecretKey;
@@ -170,6 +172,12 @@ fn leaders() -> Vec<(&'static str, Message)> {
     let signed = SignedCommand { bytes, by_node, by_operator: None };
     let batch = SignedBatch { by: NodeId([1; 32]), bytes: vec![6], signature: Signature(vec![7]) };
     let takeover = SignedTakeover { bytes: vec![4], by_root: Signature(vec![5]) };
+    let credential = codec::decode(&[Level::LOWEST.version(), 1, 8, 1, 9]).unwrap();
+    let signature = ReleaseSignature { credential, by_publisher: Signature(vec![3]) };
+    let (service, chunks) =
+        ("web".parse().unwrap(), vec![ChunkRef { hash: ChunkHash([2; 32]), len: 5 }]);
+    let portion =
+        Portion { seed: NodeId([1; 32]), service, base: None, file: 6, offset: 7, chunks };
     vec![
         ("propose", Message::Propose(signed.clone())),
         ("removal", Message::Removal(signed)),
@@ -182,6 +190,7 @@ fn leaders() -> Vec<(&'static str, Message)> {
         ("batches", Message::Batches(vec![batch])),
         ("upgraded", Message::Upgraded(UnixTime(50))),
         ("addresses", Message::Addresses(NodeId([1; 32]), vec!["web1:7400".parse().unwrap()])),
+        ("portion", Message::Portion(SignedPortion { bytes: codec::encode(&portion), signature })),
     ]
 }
 

@@ -25,7 +25,14 @@ fn main() -> ExitCode {
     match (named("BATON_MUTANT", &MUTANTS), named("BATON_FAILPOINT", &Failpoint::ALL)) {
         (Ok(mutant), Ok(failpoint)) => {
             mutant.into_iter().for_each(set_everywhere);
-            failpoint.into_iter().for_each(|failpoint| arm(failpoint, freeze));
+            match failpoint {
+                // Only the reading thread stands still, as on a slow disk.
+                Some(at @ Failpoint::AllRead) => {
+                    arm(at, || std::thread::sleep(std::time::Duration::MAX))
+                }
+                Some(at) => arm(at, freeze),
+                None => {}
+            }
             baton::main()
         }
         (Err(why), _) | (_, Err(why)) => {

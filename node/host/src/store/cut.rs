@@ -18,13 +18,19 @@ use baton_files::error::{SourceError, StoreError};
 use baton_files::parallel;
 
 /// Size of a segment, in chunks of the largest size. Some of its chunks are cut twice.
-const SEGMENT_CHUNKS: u64 = if cfg!(test) { 4 } else { 128 };
+const SEGMENT_CHUNKS: u64 = if cfg!(test) { 6 } else { 256 };
 
 /// Size of one read, in chunks of the largest size.
-const READ_CHUNKS: usize = 2;
+const READ_CHUNKS: usize = 4;
 
 /// Chunks with their offsets, in order.
 type Cuts = Vec<(u64, ChunkRef)>;
+
+/// Takes chunks that follow each other, as soon as the copy has them. The first few of a segment may be none of the whole file.
+pub(super) type Offer<'a> = &'a (dyn Fn(&[(u64, ChunkRef)]) + Sync);
+
+/// Chunks that are offered together.
+const OFFERED_CHUNKS: usize = 64;
 
 /// File that is being copied. Only bytes that are in the copy are hashed.
 struct Copying<'a> {
@@ -43,6 +49,7 @@ pub(super) fn copy_and_cut(
     size: u64,
     params: Params,
     progress: &(dyn Fn(u64) + Sync),
+    offer: Offer<'_>,
 ) -> Result<Vec<ChunkRef>, StoreError> {
     let (original, copy) = (File::open(from).at("read", from)?, disk::open_to_fill(to)?);
     let state = || original.metadata().map(|it| (it.len(), it.modified().ok())).at("look at", from);
@@ -68,38 +75,48 @@ pub(super) fn copy_and_cut(
     let step = params.max() as u64 * SEGMENT_CHUNKS;
     let segment = |at: usize| at as u64 * step..size.min((at as u64 + 1) * step);
     let count = usize::try_from(size.div_ceil(step)).unwrap_or(usize::MAX);
-    let segments = parallel::map(count, |at| file.cut_segment(segment(at), progress))?;
+    let segments = parallel::map(count, |at| file.cut_segment(segment(at), progress, offer))?;
     check_unchanged()?;
     file.join(segments)
 }
 
 impl Copying<'_> {
     /// Copies a segment. Returns its chunks, without those whose end may lie in the next segment.
-    fn cut_segment(&self, segment: Range<u64>, progress: &dyn Fn(u64)) -> Result<Cuts, StoreError> {
-        let (mut cuts, mut window, mut start) = (Cuts::new(), Vec::new(), segment.start);
+    fn cut_segment(
+        &self,
+        segment: Range<u64>,
+        progress: &dyn Fn(u64),
+        offer: Offer<'_>,
+    ) -> Result<Cuts, StoreError> {
+        let (mut cuts, mut offered, mut start) = (Cuts::new(), 0, segment.start);
         let most = self.params.max() * READ_CHUNKS;
+        let room = (segment.end - start).min((most + self.params.max()) as u64);
+        // The window begins with the bytes that are read and not cut yet.
+        let (mut window, mut uncut) = (vec![0; room as usize], 0);
         for offset in segment.clone().step_by(most) {
             let len = (segment.end - offset).min(most as u64);
-            self.copy_range(offset, len as usize, &mut window)?;
+            let (filled, _) = window.split_at_mut(uncut + len as usize);
+            self.copy_range(offset, filled.split_at_mut(uncut).1)?;
             let is_last = offset + len == self.size;
-            let mut rest = window.as_slice();
+            let mut rest = &*filled;
             while rest.len() >= self.params.max() || (is_last && !rest.is_empty()) {
                 let (chunk, after) = rest.split_at(self.params.next_len(rest));
                 cuts.push((start, self.hash(start, chunk)));
                 (start, rest) = (start + chunk.len() as u64, after);
             }
-            window.drain(..window.len() - rest.len());
+            uncut = rest.len();
+            filled.copy_within(filled.len() - uncut.., 0);
+            if cuts.len() - offered >= OFFERED_CHUNKS || offset + len == segment.end {
+                offer(cuts.split_at(std::mem::replace(&mut offered, cuts.len())).1);
+            }
             progress(len);
         }
         Ok(cuts)
     }
 
-    /// Copies a range, and appends it to `window`.
-    fn copy_range(&self, offset: u64, len: usize, window: &mut Vec<u8>) -> Result<(), StoreError> {
+    /// Copies a range, whose content `bytes` then has.
+    fn copy_range(&self, offset: u64, bytes: &mut [u8]) -> Result<(), StoreError> {
         let (file, path) = self.original.unwrap_or((self.copy, self.path));
-        let start = window.len();
-        window.resize(start + len, 0);
-        let (_, bytes) = window.split_at_mut(start);
         match file.read_exact_at(bytes, offset) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                 Err(StoreError::source(path, SourceError::Changed))
@@ -160,9 +177,10 @@ mod tests {
         let bytes = [noise(2_500_000, 1), vec![0; 2_500_000], noise(2_340_032, 2)].concat();
         let dir = temp();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
-        for len in [0, 1, 1 << 20, (1 << 20) + 1, 4_000_000, bytes.len()] {
+        for len in [0, 1, 1 << 20, (1 << 20) + 1, 3 << 19, (3 << 19) + 1, 4_000_000, bytes.len()] {
             std::fs::write(&from, &bytes[..len]).unwrap();
-            let chunks = copy_and_cut(&from, &to, len as u64, Params::SMALL, &|_| {}).unwrap();
+            let chunks =
+                copy_and_cut(&from, &to, len as u64, Params::SMALL, &|_| {}, &|_| {}).unwrap();
             let expected: Vec<_> = Params::SMALL.cut(&bytes[..len]).map(ChunkRef::of).collect();
             assert!(
                 chunks == expected && std::fs::read(&to).unwrap() == bytes[..len],

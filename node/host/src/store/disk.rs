@@ -191,11 +191,18 @@ pub(super) fn read_at(
     offset: u64,
     len: usize,
 ) -> Result<Option<Vec<u8>>, StoreError> {
-    let mut bytes = vec![0; len];
-    match file.read_exact_at(&mut bytes, offset) {
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
-        read => read.at("read", path).map(|()| Some(bytes)),
+    // The room is not filled with zeros first.
+    let mut bytes = Vec::with_capacity(len);
+    while bytes.len() < len {
+        let at = offset + bytes.len() as u64;
+        match rustix::io::pread(file, rustix::buffer::spare_capacity(&mut bytes), at) {
+            Ok(0) => return Ok(None),
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(error).at("read", path),
+        }
     }
+    bytes.truncate(len);
+    Ok(Some(bytes))
 }
 
 /// Writes `bytes` at `offset` and starts their writeback to the disk, so that the sync at the end has little

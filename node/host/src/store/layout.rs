@@ -10,7 +10,7 @@
 //! releases/<service>/<release>/for-<group>-<n>/   links to the files, with the places of a group's `persist`
 //! staging/<release>/                      the same, not whole yet
 //! staging/<release>/manifest.part         a manifest that is not whole yet
-//! staging/pack-<n>/                       a release that is being made of a directory
+//! staging/pack-<n>/                       a release that is being made of a directory, or a file of portions
 //! current/<group>                         a link to the tree that the group runs
 //! current/<group>+1, +2                   the same for each slot, where the group has two
 //! current/<group>+workers                 the same for adopted workers

@@ -1,13 +1,13 @@
 //! Store of the releases on this host's disk: made of directories, filled chunk by chunk, served, and removed.
 //!
 //! All functions are synchronous and take `&self`, so call them from blocking tasks. No byte that fails its
-//! hash is written or returned. A release is *staged* when its directory stands under `releases/`. It gets
+//! hash is written. A release is *staged* when its directory stands under `releases/`. It gets
 //! there by one rename after everything in it was synced, so no other record is needed. An incomplete release
 //! is hashed again after a restart, and goes on from there.
 //!
 //! * [`Store::pack`]: makes a directory into a staged release
 //! * [`Store::begin`], [`Store::write_manifest_piece`], [`Store::prepare`], [`Store::write_chunk`],
-//!   [`Store::seal`]: receive a release from the mesh
+//!   [`Store::seal`]: receive a release from the mesh; [`Store::reserve_portion`]: chunks that come before it
 //! * [`Store::export`], [`Store::import`]: a release in one file, from a machine that is in no mesh
 //! * [`Store::read_chunk`], [`Store::read_manifest_piece`]: serve a release to the mesh
 //! * [`Store::check`]: finds damage in a staged release; [`copy_release`]: its files for other uses
@@ -23,9 +23,11 @@ mod disk;
 mod files;
 mod layout;
 mod mountable;
+mod outlet;
 mod owner;
 mod pack;
 mod partial;
+mod portions;
 mod prepare;
 mod readers;
 mod release_file;
@@ -53,6 +55,7 @@ pub use current::release_of_tree;
 pub use current::tree_beside;
 pub use disk::{write_atomically, write_atomically_with};
 pub use mountable::Place;
+pub use outlet::Outlet;
 pub use pack::{PackProgress, PackRequest, Packed};
 pub use partial::{Begun, Prepared};
 pub use release_file::ReleaseFile;
@@ -74,6 +77,7 @@ const LOADED_MAX: usize = 4;
 pub struct Store {
     layout: Layout,
     files: Files,
+    portions: portions::Portions,
     state: Mutex<State>,
     /// Lock that keeps those who serve a release away while it is on its way to the staged ones.
     moving: RwLock<()>,
@@ -143,8 +147,8 @@ impl Store {
         disk::sync_dir(&layout.root)?;
         let staged = staged_in(&layout)?;
         let state = Mutex::new(State { staged, ..State::default() });
-        let store =
-            Self { layout, files: Files::default(), state, moving: RwLock::default(), _lock: lock };
+        let (files, portions, moving) = Default::default();
+        let store = Self { layout, files, portions, state, moving, _lock: lock };
         store.empty_trash()?;
         Ok(store)
     }

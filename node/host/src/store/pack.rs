@@ -1,5 +1,6 @@
 //! Packing of a directory into a staged release. The release is a copy, so that no later change to the directory can reach the mesh.
 
+use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,12 +16,14 @@ use baton_protocol::baton_toml::runtime;
 use baton_protocol::baton_toml::service::Probe;
 use baton_protocol::baton_toml::service::ServiceSpec;
 use baton_protocol::codec;
+use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::id::{ReleaseId, Sequence, ServiceName, Version};
 use baton_protocol::level::Level;
 use baton_protocol::time::UnixTime;
 
-use super::cut::copy_and_cut;
+use super::cut::{Offer, copy_and_cut};
 use super::layout::{HEADER, MANIFEST, TREE};
+use super::outlet::{LARGE_FILE_BYTES, Outlet, Portioner, WORTH_FROM_BYTES};
 use super::prepare::make_dirs;
 use super::tree::Tree;
 use super::{Store, disk, stamps};
@@ -102,10 +105,11 @@ impl Store {
         request: &PackRequest,
         progress: &(dyn Fn(PackProgress) + Sync),
     ) -> Result<Packed, StoreError> {
-        self.pack_and_offer(request, progress, &|_| {})
+        self.pack_and_offer(request, progress, None, &|_| {})
     }
 
-    /// Like [`Self::pack`]. Calls `offer` as soon as a new release can be served, which is before its files are synced.
+    /// Like [`Self::pack`]. Calls `offer` as soon as a new release can be served, which is before its files are synced. The
+    /// `outlet` gets portions of large files earlier still.
     ///
     /// # Errors
     /// As for [`Self::pack`], also after the offer.
@@ -113,6 +117,7 @@ impl Store {
         &self,
         request: &PackRequest,
         progress: &(dyn Fn(PackProgress) + Sync),
+        outlet: Option<Outlet<'_>>,
         offer: &dyn Fn(&Packed),
     ) -> Result<Packed, StoreError> {
         let source = request.source.canonicalize().at("find", &request.source)?;
@@ -124,7 +129,8 @@ impl Store {
         let dir = self.layout.staging().join(format!("pack-{}", self.next_number()));
         disk::ensure_private_dir(&dir)?;
         let free = self.free_bytes()?;
-        let packed = self.pack_into(&dir, &source, request, (&found, began), progress, offer);
+        let packed =
+            self.pack_into(&dir, request, (&source, &found, began), progress, outlet, offer);
         let packed = packed.map_err(|error| match error.missing_bytes() {
             // Only this function knows how much room would have been enough.
             Some(_) => StoreError::NoSpace {
@@ -160,10 +166,10 @@ impl Store {
     fn pack_into(
         &self,
         dir: &Path,
-        source: &Path,
         request: &PackRequest,
-        (found, began): (&Found, SystemTime),
+        (source, found, began): (&Path, &Found, SystemTime),
         progress: &(dyn Fn(PackProgress) + Sync),
+        outlet: Option<Outlet<'_>>,
         offer: &dyn Fn(&Packed),
     ) -> Result<Packed, StoreError> {
         let tree = dir.join(TREE);
@@ -179,16 +185,33 @@ impl Store {
         let predecessor = is_new.then(|| self.predecessor(&service, params)).flatten();
         let stamped = Vec::from_iter(found.entries.iter().zip(&found.stamps));
         let open = Anchor::open(&tree).at("open", &tree)?;
-        let entries = parallel::map_items(&stamped, |(entry, stamp)| {
-            match predecessor.as_ref().and_then(|it| it.link(entry, **stamp, &open)) {
-                Some(linked) => {
-                    counter.add(1, linked.kind.chunks().iter().map(|it| u64::from(it.len)).sum());
-                    Ok((linked, true))
-                }
-                None => copy_entry(source, &tree, entry, params, &counter).map(|it| (it, false)),
-            }
+        let mut entries = parallel::map_items(&stamped, |(entry, stamp)| {
+            let linked = predecessor.as_ref().and_then(|it| it.link(entry, **stamp, &open));
+            Ok::<_, StoreError>(linked.inspect(|it| counter.add(1, size_of_entry(it))))
         })?;
-        let (entries, linked): (_, Vec<_>) = entries.into_iter().unzip();
+        let linked = Vec::from_iter(entries.iter().map(Option::is_some));
+        // The largest files come first, so that their portions fill the links while the small ones are read.
+        let unread =
+            found.entries.iter().enumerate().filter(|(at, _)| linked.get(*at) == Some(&false));
+        let (mut large, small): (Vec<_>, Vec<_>) =
+            unread.partition(|(_, it)| size_of_entry(it) >= LARGE_FILE_BYTES);
+        large.sort_by_key(|(_, it)| Reverse(size_of_entry(it)));
+        let is_worth = is_new
+            && large.iter().map(|(_, it)| size_of_entry(it)).sum::<u64>() >= WORTH_FROM_BYTES;
+        let portioner = outlet.filter(|_| is_worth).map(|it| Portioner::new(self, it, &service));
+        for (unread, portioner) in [(large, portioner), (small, None)] {
+            let copied = parallel::map_items(&unread, |&(at, entry)| {
+                let offer = |cuts: &[_]| {
+                    portioner.iter().for_each(|it| it.offer(at, &in_tree(&tree, &entry.path), cuts))
+                };
+                copy_entry(source, &tree, entry, params, &counter, &offer).map(|it| (at, it))
+            })?;
+            for (at, entry) in copied {
+                entries.get_mut(at).map(|it| it.replace(entry));
+            }
+        }
+        failpoint::reach(Failpoint::AllRead);
+        let entries = entries.into_iter().flatten().collect();
         let refused = |error| StoreError::source(source, error);
         let has_runtime = file.runtime.is_shipped() && tree.join(runtime::DIRECTORY).is_dir();
         let spec = file.spec.map(|spec| ServiceSpec { has_runtime, ..spec });
@@ -316,6 +339,10 @@ impl Counter<'_> {
     }
 }
 
+fn size_of_entry(entry: &ManifestEntry) -> u64 {
+    if let EntryKind::File { size, .. } = entry.kind { size } else { 0 }
+}
+
 /// Copies a file into the new tree, and finds its chunks. Returns any other entry as it was found.
 fn copy_entry(
     source: &Path,
@@ -323,10 +350,11 @@ fn copy_entry(
     entry: &ManifestEntry,
     params: Params,
     counter: &Counter<'_>,
+    offer: Offer<'_>,
 ) -> Result<ManifestEntry, StoreError> {
     let EntryKind::File { mode, size, .. } = entry.kind else { return Ok(entry.clone()) };
     let (from, to) = (in_tree(source, &entry.path), in_tree(tree, &entry.path));
-    let chunks = copy_and_cut(&from, &to, size, params, &|bytes| counter.add(0, bytes))?;
+    let chunks = copy_and_cut(&from, &to, size, params, &|bytes| counter.add(0, bytes), offer)?;
     counter.add(1, 0);
     Ok(ManifestEntry { path: entry.path.clone(), kind: EntryKind::File { mode, size, chunks } })
 }
@@ -366,7 +394,7 @@ mod tests {
                     } {}
                 });
                 let request = request(source, &format!("v{number}"), number);
-                store.pack_and_offer(&request, &|_| {}, &offer).unwrap();
+                store.pack_and_offer(&request, &|_| {}, None, &offer).unwrap();
             });
         }
     }
@@ -383,7 +411,7 @@ mod tests {
             std::fs::write(&obstacle, "").unwrap();
             offered.set(Some(packed.id));
         };
-        store.pack_and_offer(&request(source, "v1", 1), &|_| {}, &offer).unwrap_err();
+        store.pack_and_offer(&request(source, "v1", 1), &|_| {}, None, &offer).unwrap_err();
         std::fs::remove_file(&obstacle).unwrap();
         let release = offered.get().unwrap();
         for store in [store, Store::open(killed.path()).unwrap()] {

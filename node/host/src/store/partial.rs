@@ -37,7 +37,7 @@ pub struct Prepared {
     pub manifest: Arc<Manifest>,
     /// Verified chunks that are here, as indexes into the manifest's distinct chunks.
     pub present: Bitmap,
-    /// Bytes that an interrupted attempt has left.
+    /// Bytes that an interrupted attempt has left, or that came in portions.
     pub resumed_bytes: u64,
     /// Bytes that come from older releases.
     pub reused_bytes: u64,
@@ -227,6 +227,10 @@ impl Store {
         index: u32,
         bytes: &[u8],
     ) -> Result<bool, StoreError> {
+        if let Some(place) = self.place_in_portion(release, index) {
+            compared(release, index, Some(place.chunk), bytes)?;
+            return self.write_in_portion(place, bytes).map(|()| false);
+        }
         let Ok(partial) = self.partial(release) else {
             let staged = self.staged_tree(release)?;
             let chunk = staged.manifest.unique_chunks().get(index as usize).copied();

@@ -17,6 +17,7 @@ use baton_protocol::swarm::Bitmap;
 
 use super::check::{Finding, Verified, examine_open, good_offsets};
 use super::layout::{MANIFEST, TREE};
+use super::outlet::LARGE_FILE_BYTES;
 use super::owner::is_restricted;
 use super::partial::{Filled, locked};
 use super::tree::Tree;
@@ -35,7 +36,7 @@ const LARGE_MANIFEST_BYTES: u64 = 1024 * 1024;
 struct Found {
     /// Offsets of the chunks that are right.
     good: Vec<u64>,
-    /// Whether an interrupted attempt has left these chunks. Otherwise they are shared with the previous release.
+    /// Whether an interrupted attempt or portions have left these chunks. Otherwise they are shared with the previous release.
     is_resumed: bool,
     /// Whether the file is that of the previous release.
     is_linked: bool,
@@ -57,7 +58,9 @@ impl Store {
             (tree.manifest.entries(), Anchor::open(&tree.dir).at("open", &tree.dir)?);
         let found = parallel::map_items(entries, |entry| {
             let left = if is_resumed { resume(&tree, entry)? } else { None };
-            left.map_or_else(|| begin((&open, &tree.dir), entry, previous.as_ref()), Ok)
+            let found =
+                left.map_or_else(|| begin((&open, &tree.dir), entry, previous.as_ref()), Ok)?;
+            self.with_portions(found, (&tree, service), entry)
         })?;
         self.check_space(found.iter().map(|file| file.needed).sum())?;
         let mut good = BTreeSet::new();
@@ -79,6 +82,26 @@ impl Store {
         *locked(&tree.verified) =
             Some(Verified { since, stamps: found.iter().map(|file| file.stamp).collect() });
         Ok(Filled { tree, linked, present: Mutex::new(present), resumed_bytes, reused_bytes })
+    }
+
+    /// Puts a file of portions in the place of one that has fewer chunks.
+    fn with_portions(
+        &self,
+        found: Found,
+        (tree, service): (&Tree, &ServiceName),
+        entry: &ManifestEntry,
+    ) -> Result<Found, StoreError> {
+        let EntryKind::File { size: size @ LARGE_FILE_BYTES.., chunks, .. } = &entry.kind else {
+            return Ok(found);
+        };
+        let path = in_tree(&tree.dir, &entry.path);
+        let Some(good) = self.take_portions(service, chunks, found.good.len(), &path)? else {
+            return Ok(found);
+        };
+        // An earlier attempt may have opened the file that was here.
+        self.files.close(tree.release);
+        let needed = size.saturating_sub(path.metadata().at("look at", &path)?.blocks() * 512);
+        Ok(Found { good, is_resumed: true, needed, ..Found::default() })
     }
 
     /// Copies each chunk that has a `good` place to its other places. Returns these chunks, each with that place.
@@ -149,6 +172,9 @@ impl Store {
 
     /// Refuses a release for which there is no room, before hours are spent on fetching it.
     fn check_space(&self, needed: u64) -> Result<(), StoreError> {
+        if needed > self.free_bytes()? {
+            self.discard_portions(None);
+        }
         let available = self.free_bytes()?;
         if needed <= available {
             return Ok(());

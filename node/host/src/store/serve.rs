@@ -1,4 +1,4 @@
-//! Chunks for the mesh. Every byte is hashed before it is returned, so that a damaged disk harms no other node.
+//! Chunks for the mesh. Every byte of a release is hashed before it is returned, so that a damaged disk harms no other node.
 
 use std::fs::File;
 use std::sync::PoisonError;
@@ -19,6 +19,9 @@ impl Store {
     /// # Errors
     /// The chunk is not here, or its bytes have changed on the disk.
     pub fn read_chunk(&self, release: ReleaseId, index: u32) -> Result<Vec<u8>, StoreError> {
+        if let Some(place) = self.place_in_portion(release, index) {
+            return place.read();
+        }
         let _in_place = self.moving.read().unwrap_or_else(PoisonError::into_inner);
         let Ok(partial) = self.partial(release) else {
             let offered = self.state().offered.get(&release).cloned();

@@ -90,7 +90,7 @@ pub(super) fn pack(store: &Store, source: &Path, version: &str, sequence: u64) -
 }
 
 /// Fetches the manifest of a release from one store into another, and prepares it there.
-fn announce(from: &Store, to: &Store, signed: &SignedHeader) -> Prepared {
+pub(super) fn announce(from: &Store, to: &Store, signed: &SignedHeader) -> Prepared {
     let id = signed.id();
     let Begun::Partial { pieces } = to.begin(signed).unwrap() else { panic!("is staged") };
     for index in (0..pieces.len()).filter(|index| !pieces.contains(*index)) {
@@ -100,11 +100,11 @@ fn announce(from: &Store, to: &Store, signed: &SignedHeader) -> Prepared {
     to.prepare(id).unwrap()
 }
 
-fn missing(prepared: &Prepared) -> Vec<u32> {
+pub(super) fn missing(prepared: &Prepared) -> Vec<u32> {
     (0..prepared.present.len()).filter(|index| !prepared.present.contains(*index)).collect()
 }
 
-fn fetch(from: &Store, to: &Store, id: ReleaseId, chunks: &[u32]) {
+pub(super) fn fetch(from: &Store, to: &Store, id: ReleaseId, chunks: &[u32]) {
     for &index in chunks {
         to.write_chunk(id, index, &from.read_chunk(id, index).unwrap()).unwrap();
     }

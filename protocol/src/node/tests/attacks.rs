@@ -277,7 +277,9 @@ impl Mesh {
             }
             StoreCommand::Seal { release } => StoreEvent::Sealed { release },
             StoreCommand::Check { release, .. } => StoreEvent::Checked { release, damage: None },
-            StoreCommand::Begin { .. } | StoreCommand::Retain { .. } => return,
+            StoreCommand::Begin { .. } | StoreCommand::Retain { .. } | StoreCommand::Portion(_) => {
+                return;
+            }
         };
         self.tell(at, Input::Store(event));
     }

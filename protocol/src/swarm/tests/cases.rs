@@ -90,6 +90,28 @@ fn a_sender_whose_chunk_came_before_its_first_word_is_told_that_it_came() {
 }
 
 #[test]
+fn chunks_of_an_object_that_a_neighbor_has_left_hold_up_no_other() {
+    let mut swarm = swarm();
+    up(&mut swarm, 1);
+    say(&mut swarm, 1, SwarmMessage::Credit { bytes: 1 });
+    for part in [Part::Manifest, Part::Content] {
+        let object = ObjectId { part, ..object() };
+        let want =
+            Want { object, chunks: chunks(3, 1), have: Bitmap::full(3), origin: true, priority: 0 };
+        swarm.handle(Instant::ZERO, Input::Want(want));
+        say(
+            &mut swarm,
+            1,
+            SwarmMessage::Interest { object, have: Bitmap::empty(3), origin: false, answer: false },
+        );
+        let is_upload =
+            |it: &Output| matches!(it, Output::Transfer(TransferCommand::Upload { .. }));
+        assert!(outputs(&mut swarm).iter().any(is_upload), "{part:?}");
+        say(&mut swarm, 1, SwarmMessage::Leave { object });
+    }
+}
+
+#[test]
 fn indexes_that_do_not_exist_are_refused_whoever_names_them() {
     let mut swarm = swarm();
     up(&mut swarm, 1);

@@ -8,7 +8,7 @@ use std::process::Command;
 use baton_tests::mesh::{Mesh, wait};
 use baton_tests::noise;
 use baton_tests::prober::{Prober, probe};
-use baton_tests::programs::baton;
+use baton_tests::programs::{baton, run};
 use baton_tests::skip::skip;
 use rustix::process::{Pid, Signal, kill_process_group};
 
@@ -58,7 +58,9 @@ fn roll_out(
     let source = mesh.release(&version, "");
     // Each version has one MiB that the previous one did not have.
     std::fs::write(format!("{source}/big"), noise(number << 20)).unwrap();
-    mesh.cli(0, &["deploy", &source, "-g", "web", "--version", &version, "--no-wait"]).code(0);
+    // The transfer may freeze most of the voters before they have the order, which then needs them back.
+    let order = ["deploy", &source, "-g", "web", "--version", &version, "--no-wait"];
+    let mut ordering = mesh.command(0, &order).spawn().unwrap();
     while !left.is_empty() {
         let place = wait(&format!("a daemon is at its step of {left:?}"), || {
             left.iter().position(|(at, _)| mesh.is_frozen(*at))
@@ -66,6 +68,7 @@ fn roll_out(
         let (at, _) = left.remove(place);
         harm(mesh, at);
     }
+    assert_eq!(ordering.wait().unwrap().code(), Some(0));
     mesh.cli(0, &["rollout", "status", "-g", "web", "--wait", "--timeout", "60s"]).code(0);
     mesh.assert_version(&version);
 }
@@ -172,6 +175,38 @@ fn all_that_the_seed_sent_once_reaches_everybody_without_it() {
     }
     seeding.wait().unwrap();
     eprintln!("{early} of 3 receivers had all of it when the seed was killed");
+}
+
+#[test]
+fn chunks_travel_before_their_manifest_and_a_seed_that_is_killed_then_leaves_no_release() {
+    let mut mesh = Mesh::start(3, "1");
+    mesh.deploy("v1");
+    mesh.kill(0);
+    mesh.up_until(0, "AllRead");
+    mesh.settle();
+    let (source, big) = (mesh.release("v2", ""), noise(100 << 20));
+    std::fs::write(format!("{source}/big"), &big).unwrap();
+    let deploy = ["deploy", &source, "-g", "web", "--version", "v2"];
+    let mut first = mesh.command(0, &deploy).spawn().unwrap();
+    let staging_mib = |mesh: &Mesh, at| {
+        let used = run(Command::new("du").arg("-sm").arg(mesh.data_dir(at).join("staging"))).stdout;
+        used.split('\t').next().unwrap().parse::<u32>().unwrap()
+    };
+    wait("most of the file has left", || {
+        (staging_mib(&mesh, 1) + staging_mib(&mesh, 2) > 90).then_some(())
+    });
+    mesh.kill(0);
+    assert!(!first.wait().unwrap().success());
+    assert_eq!(mesh.json(1, "releases").unwrap().as_array().unwrap().len(), 1);
+
+    mesh.up(0);
+    mesh.settle();
+    mesh.cli(0, &deploy).code(0);
+    mesh.assert_version("v2");
+    for at in 1..3 {
+        assert!(std::fs::read(mesh.data_dir(at).join("current/web/big")).unwrap() == big);
+        assert!(staging_mib(&mesh, at) <= 1);
+    }
 }
 
 /// Asserts that a service survives its daemon, which `launcher` starts. `kill` ends the daemon, and all that is

@@ -47,6 +47,8 @@ const LIMITS: &[(&str, &[Limit])] = &[
     ]),
     ("What baton keeps", &[
         ("protocol/src/fleet/group.rs", "RETURNABLE_MAX", Count, "earlier releases of a group on each server, besides the present one, while the disk has room"),
+        ("protocol/src/artifact/portion.rs", "QUOTA_BYTES", Bytes, "chunks that a server takes before their release is announced"),
+        ("protocol/src/node/portions.rs", "KEPT_FOR", Seconds, "time for which these chunks wait for their release"),
         ("protocol/src/agent/retention.rs", "AHEAD_MAX", Count, "seeded releases of a service that a server keeps for a later rollout"),
         ("protocol/src/limits.rs", "RELEASES_PER_SERVICE", Count, "releases of a service that the mesh remembers"),
         ("protocol/src/limits.rs", "ROLLOUT_HISTORY", Count, "past rollouts of a group"),

@@ -1,0 +1,27 @@
+//! Rule Portions: a server stores chunks without a release only for a publisher, and within its quota.
+
+use baton_protocol::artifact::portion::{Portion, QUOTA_BYTES};
+use baton_protocol::id::ReleaseId;
+
+use crate::engine::event::Host;
+
+/// Checks the portions for which the store of `host` has made a place.
+pub(crate) fn check<'a>(
+    host: Host,
+    held: impl Iterator<Item = (ReleaseId, &'a Portion)>,
+    is_signed: impl Fn(ReleaseId) -> bool,
+) -> Result<(), String> {
+    let mut bytes = 0;
+    for (id, portion) in held {
+        if !is_signed(id) {
+            return Err(format!(
+                "rule Portions: host {host} takes one that no publisher has signed"
+            ));
+        }
+        bytes += portion.chunks.iter().map(|it| u64::from(it.len)).sum::<u64>();
+    }
+    match bytes <= QUOTA_BYTES {
+        true => Ok(()),
+        false => Err(format!("rule Portions: host {host} takes {bytes} bytes, beyond its quota")),
+    }
+}

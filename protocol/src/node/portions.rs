@@ -1,0 +1,163 @@
+//! [Portions](crate::artifact::portion) on their way: the seed offers them one after the other, and the swarm carries them.
+//!
+//! They only save time. A node that misses or refuses one gets the chunks with the release, so nothing here is repeated or stored.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::agent::releases::StoreCommand;
+use crate::artifact::portion::{Portion, PortionCommand, PortionEvent, QUOTA_BYTES, SignedPortion};
+use crate::id::{NodeId, ReleaseId, ServiceName};
+use crate::level::Level;
+use crate::machine::Machine as _;
+use crate::mutant::{self, Mutant};
+use crate::node::{Node, Output};
+use crate::swarm::{self, Bitmap, ObjectId, Part, Want};
+use crate::time::Instant;
+use crate::trust;
+use crate::wire::Message;
+
+/// Portions that a seed has offered and not sent yet. The offers thus follow the link, and not the disk.
+const UNSENT_MAX: usize = 4;
+
+/// Latest portions of a service that stay in the swarm, so that receivers can pass them on.
+const CARRIED_MAX: usize = 8;
+
+/// Time after the last portion of a service at which all of them are deleted, if no release has come.
+const KEPT_FOR: Duration = Duration::from_secs(300);
+
+/// Time for which a seed goes on with its last portions, while the receivers fetch the manifest.
+const LINGERS_FOR: Duration = Duration::from_secs(2);
+
+/// Portions of one service.
+#[derive(Debug)]
+struct Held {
+    /// Portions of this node that are not offered yet.
+    waiting: VecDeque<(SignedPortion, Portion)>,
+    /// Portions in the swarm, the oldest first.
+    carried: VecDeque<ObjectId>,
+    /// Share of the quota.
+    bytes: u64,
+    until: Instant,
+}
+
+/// Portions on one node.
+#[derive(Debug, Default)]
+pub(super) struct Portions(BTreeMap<ServiceName, Held>);
+
+impl Portions {
+    /// Returns the service of a portion in the swarm.
+    pub(super) fn service_of(&self, object: ObjectId) -> Option<&ServiceName> {
+        self.0.iter().find(|(_, it)| it.carried.contains(&object)).map(|(service, _)| service)
+    }
+
+    /// Counts a portion against the quota; `None` if that has no room.
+    fn admit(&mut self, now: Instant, portion: &Portion) -> Option<&mut Held> {
+        let taken: u64 = self.0.values().map(|it| it.bytes).sum();
+        if taken + portion.cost() > QUOTA_BYTES && !mutant::active(Mutant::QuotaIgnored) {
+            return None;
+        }
+        let new = Held { waiting: VecDeque::new(), carried: VecDeque::new(), bytes: 0, until: now };
+        let held = self.0.entry(portion.service.clone()).or_insert(new);
+        (held.bytes, held.until) = (held.bytes + portion.cost(), now.after(KEPT_FOR));
+        Some(held)
+    }
+}
+
+impl Node {
+    /// Takes the offer of a seed. A node with a limit takes only chunks that it has asked for, and could not keep the pace.
+    pub(super) fn take_portion(&mut self, now: Instant, from: NodeId, signed: &SignedPortion) {
+        let known = self.fleet().credentials();
+        if let Some(portion) =
+            trust::portion::verify(signed, self.config.mesh, known, self.wall_clock)
+            && portion.seed == from
+            && self.config.bandwidth.download.is_none()
+            && self.agent.awaits_successor(&portion.service, portion.base)
+            && self.portions.admit(now, &portion).is_some()
+        {
+            self.tell_store(PortionCommand::Reserve(signed.id(), portion));
+        }
+    }
+
+    pub(super) fn take_portion_event(&mut self, now: Instant, event: PortionEvent) {
+        match event {
+            PortionEvent::Cut(signed, portion) => {
+                let is_understood = self.fleet().level() >= Level::FIFTH;
+                if let Some(held) = self.portions.admit(now, &portion).filter(|_| is_understood) {
+                    held.waiting.push_back((signed, portion));
+                }
+            }
+            PortionEvent::Ended(service) => match self.portions.0.get_mut(&service) {
+                Some(held) => {
+                    (held.waiting, held.until) = (VecDeque::new(), now.after(LINGERS_FOR))
+                }
+                None => self.tell_store(PortionCommand::Discard(service)),
+            },
+            PortionEvent::Reserved(id, portion) => self.carry(now, id, portion),
+        }
+    }
+
+    /// Offers the next portions, and drops those whose time is over. The wall clock's input each second is soon enough for that.
+    pub(super) fn tend_portions(&mut self, now: Instant) {
+        if self.portions.0.is_empty() {
+            return;
+        }
+        while let Some((service, _)) = self.portions.0.iter().find(|(_, it)| it.until <= now) {
+            self.end_portions(now, service.clone());
+        }
+        while let Some((signed, portion)) = self.next_offer() {
+            let may_have = |it: &NodeId| self.may_have_service(*it, Some(&portion.service));
+            let receivers = Vec::from_iter(self.swarm.neighbors().filter(may_have));
+            let (id, offer) = (signed.id(), Message::Portion(signed));
+            receivers.into_iter().for_each(|to| self.send(to, &offer));
+            self.carry(now, id, portion);
+        }
+    }
+
+    fn next_offer(&mut self) -> Option<(SignedPortion, Portion)> {
+        self.portions.0.values_mut().find_map(|held| {
+            let unsent = held.carried.iter().filter(|it| self.swarm.is_in_first_pass(**it));
+            if unsent.count() < UNSENT_MAX { held.waiting.pop_front() } else { None }
+        })
+    }
+
+    fn carry(&mut self, now: Instant, id: ReleaseId, portion: Portion) {
+        let object = ObjectId { release: id, part: Part::Content };
+        let Some(held) = self.portions.0.get_mut(&portion.service) else { return };
+        held.carried.push_back(object);
+        if held.carried.len() > CARRIED_MAX
+            && let Some(object) = held.carried.pop_front()
+        {
+            self.swarm.handle(now, swarm::Input::Forget { object });
+        }
+        let (origin, count) =
+            (portion.seed == self.config.node, u32::try_from(portion.chunks.len()).unwrap_or(0));
+        let have = if origin { Bitmap::full(count) } else { Bitmap::empty(count) };
+        let want = Want { object, chunks: portion.chunks.into(), have, origin, priority: 0 };
+        self.swarm.handle(now, swarm::Input::Want(want));
+    }
+
+    /// Passes on a command of the agent. A release takes the portions of its service when it is prepared.
+    pub(super) fn command_store(&mut self, now: Instant, command: StoreCommand) {
+        let prepared = match &command {
+            StoreCommand::Prepare { release } => {
+                self.agent.library().service_name(*release).cloned()
+            }
+            _ => None,
+        };
+        self.outputs.push_back(Output::Store(command));
+        prepared.into_iter().for_each(|service| self.end_portions(now, service));
+    }
+
+    fn end_portions(&mut self, now: Instant, service: ServiceName) {
+        let Some(held) = self.portions.0.remove(&service) else { return };
+        for object in held.carried {
+            self.swarm.handle(now, swarm::Input::Forget { object });
+        }
+        self.tell_store(PortionCommand::Discard(service));
+    }
+
+    fn tell_store(&mut self, command: PortionCommand) {
+        self.outputs.push_back(Output::Store(StoreCommand::Portion(command)));
+    }
+}

@@ -1,0 +1,81 @@
+//! Trust in [portions](crate::artifact::portion), by the same chain as in releases.
+
+use crate::artifact::header::ReleaseSignature;
+use crate::artifact::portion::{CHUNKS_MAX, Portion, SignedPortion};
+use crate::codec;
+use crate::id::MeshId;
+use crate::limits::CHUNK_BYTES_MAX;
+use crate::mutant::{self, Mutant};
+use crate::time::UnixTime;
+use crate::trust::credential::{KnownCredentials, Signer};
+use crate::trust::key::{self, SignaturePurpose};
+use crate::trust::release;
+
+/// Returns a portion that is within the limits, if its key may release the service at this time.
+pub fn verify(
+    signed: &SignedPortion,
+    mesh: MeshId,
+    known: &KnownCredentials,
+    now: UnixTime,
+) -> Option<Portion> {
+    let SignedPortion { bytes, signature } = signed;
+    let credential = signature.credential.verify(mesh).ok()?;
+    if !mutant::active(Mutant::PortionByAnybody) {
+        key::verify(&credential.key.0, SignaturePurpose::Portion, bytes, &signature.by_publisher)
+            .ok()?;
+    }
+    let (publisher, portion) = (known.newest(&credential), codec::decode::<Portion>(bytes).ok()?);
+    release::check(publisher, &portion.service).ok()?;
+    let is_sound = (1..=CHUNKS_MAX).contains(&portion.chunks.len())
+        && portion.chunks.iter().all(|it| (1..=CHUNK_BYTES_MAX).contains(&(it.len as usize)))
+        && portion.offset.checked_add(portion.cost()).is_some();
+    (is_sound && !publisher.expired_at(now)).then_some(portion)
+}
+
+impl Signer {
+    /// Returns the signed form of a portion.
+    pub fn sign_portion(&self, portion: &Portion) -> SignedPortion {
+        let bytes = codec::encode(portion);
+        let by_publisher = self.key().sign(SignaturePurpose::Portion, &bytes);
+        let credential = self.signed_credential().clone();
+        SignedPortion { bytes, signature: ReleaseSignature { credential, by_publisher } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::artifact::header::ChunkRef;
+    use crate::id::NodeId;
+    use crate::trust::credential::{Rights, Scope};
+    use crate::trust::key::SecretKey;
+
+    #[test]
+    fn only_a_valid_key_for_the_service_can_offer_a_portion() {
+        let [root, other, key] = [1, 2, 3].map(|it| SecretKey::from_seed([it; 32]));
+        let signer = |root, rights, expires| {
+            Signer::appoint(root, key.clone(), "ci".parse().unwrap(), rights, expires)
+        };
+        let read = |it: &SignedPortion| {
+            verify(it, MeshId(root.public()), &KnownCredentials::default(), UnixTime(100))
+        };
+        let (seed, service, chunks) =
+            (NodeId([1; 32]), "web".parse().unwrap(), vec![ChunkRef::of(b"a")]);
+        let portion = Portion { seed, service, base: None, file: 1, offset: 0, chunks };
+        let good = signer(&root, Rights::all(), None);
+        let signed = good.sign_portion(&portion);
+        assert_eq!(read(&signed).as_ref(), Some(&portion));
+
+        let as_release = good.sign_frame(signed.bytes.clone()).signatures.remove(0);
+        for refused in [
+            signer(&other, Rights::all(), None).sign_portion(&portion),
+            signer(&root, Rights::orders(Scope::All), None).sign_portion(&portion),
+            signer(&root, Rights::all(), Some(UnixTime(50))).sign_portion(&portion),
+            good.sign_portion(&Portion { offset: u64::MAX, ..portion.clone() }),
+            good.sign_portion(&Portion { chunks: Vec::new(), ..portion.clone() }),
+            SignedPortion { signature: as_release, ..signed },
+        ] {
+            assert_eq!(read(&refused), None);
+        }
+    }
+}
