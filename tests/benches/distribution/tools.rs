@@ -24,11 +24,16 @@ pub enum Tool {
     Aria2,
     /// A connection to each receiver, without encryption.
     Rsync,
+    /// The same through ssh, with its default cipher.
+    RsyncOverSsh,
 }
 
 impl fmt::Display for Tool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format!("{self:?}").to_lowercase())
+        match self {
+            Self::RsyncOverSsh => f.write_str("rsync over ssh"),
+            _ => f.write_str(&format!("{self:?}").to_lowercase()),
+        }
     }
 }
 
@@ -39,6 +44,7 @@ impl Tool {
             Self::Baton => &[],
             Self::Aria2 => &["aria2c", "mktorrent", "python3", "curl"],
             Self::Rsync => &["rsync"],
+            Self::RsyncOverSsh => &["rsync", "ssh", "ssh-keygen", "sshd"],
         };
         programs.iter().all(|program| installed(program).is_some())
     }
@@ -49,6 +55,7 @@ impl Tool {
             Self::Baton => form_mesh(site),
             Self::Aria2 => start_tracker(site),
             Self::Rsync => site.work.timed().for_each(|host| start_rsync(site, host)),
+            Self::RsyncOverSsh => start_ssh(site),
         }
     }
 
@@ -61,11 +68,14 @@ impl Tool {
                 run(&mut site.command(0, baton(), &seed)).code(0);
             }
             Self::Aria2 => start_peers(site),
-            Self::Rsync => site.work.timed().for_each(|host| {
+            Self::Rsync | Self::RsyncOverSsh => site.work.timed().for_each(|host| {
                 let address = ShapedNetwork::address(host);
+                let to = match self {
+                    Self::Rsync => format!("{address}::home"),
+                    _ => format!("-e 'ssh -F ssh.conf' {address}:{}", site.home(host).display()),
+                };
                 let mut command = site.command(0, "sh", "-c");
-                command
-                    .arg(format!("rsync -a source/{FILES} {address}::home && touch {host}/{DONE}"));
+                command.arg(format!("rsync -a source/{FILES} {to} && touch {host}/{DONE}"));
                 site.launch(0, command);
             }),
         }
@@ -170,4 +180,28 @@ fn start_rsync(site: &mut Site, host: usize) {
     site.write(&format!("{host}.conf"), settings, 0o644);
     site.start(host, "rsync", &format!("--daemon --no-detach --config={host}.conf"));
     site.until_done(0, "rsync", &format!("{}::", ShapedNetwork::address(host)));
+}
+
+/// Starts an ssh server on each receiver, which takes only a key of this run. No file of root's own is read for a login.
+fn start_ssh(site: &mut Site) {
+    run(site.command(0, "ssh-keygen", "-q -t ed25519 -f key -N").arg("")).code(0);
+    let (key, public) = (site.path("key"), site.path("key.pub"));
+    site.write("known", format!("* {}", std::fs::read_to_string(&public).unwrap()), 0o644);
+    site.write(
+        "ssh.conf",
+        format!(
+            "IdentityFile {key:?}\nUserKnownHostsFile {:?}\nBatchMode yes\n",
+            site.path("known")
+        ),
+        0o644,
+    );
+    let settings = format!(
+        "HostKey {key:?}\nAuthorizedKeysFile {public:?}\nAuthenticationMethods publickey\nStrictModes no\nPidFile none\nSetEnv HOME=/nonexistent\n"
+    );
+    site.write("sshd.conf", settings, 0o644);
+    std::fs::create_dir_all("/run/sshd").unwrap();
+    for host in site.work.timed() {
+        site.start(host, installed("sshd").unwrap(), "-D -e -f sshd.conf");
+        site.until_done(0, "ssh", &format!("-F ssh.conf {} true", ShapedNetwork::address(host)));
+    }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use baton_tests::shaped::Link;
 
-use crate::tools::Tool::{self, Aria2, Rsync};
+use crate::tools::Tool::{self, Aria2, Rsync, RsyncOverSsh};
 
 /// Content, hosts and links of a measurement. Speeds are in Mbit/s.
 #[derive(Clone, Copy)]
@@ -63,7 +63,7 @@ pub const WORKS: [Work; 16] = [
     Work { name: "twenty-fast", file_kib: 128 << 10, others: &[Aria2], ..TWENTY.at(50.0) },
     Work { name: "slow-seed", receivers: 10, seed_up: Some(10.0), others: &[Aria2], ..TWENTY.at(50.0) },
     Work { name: "one", file_kib: 512 << 10, others: &[Aria2, Rsync], ..ONE.at(800.0) },
-    Work { name: "unlimited", file_kib: 1 << 20, others: &[Rsync], ..ONE },
+    Work { name: "unlimited", file_kib: 1 << 20, others: &[Rsync, RsyncOverSsh], ..ONE },
     Work { name: "small-files", files: 100_000, file_kib: 4, others: &[Rsync], ..ONE.at(1000.0) },
     Work { name: "slow-receiver", case: Case::SlowReceiver, ..TWENTY },
     Work { name: "loss", case: Case::Loss, ..TWENTY },

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod daily;
 mod files;
 mod growth;
 mod latency;
@@ -30,6 +31,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Work {
+    /// A changed line of a project on a laptop, step by step, beside rsync and ssh.
+    Daily(daily::Options),
     /// A rolling deployment behind HAProxy and under load, beside Ansible.
     Rolling(rolling::Options),
     /// An update of many small files until they are in service, beside rsync.
@@ -43,6 +46,7 @@ enum Work {
 fn main() {
     let Arguments { work, runs, alone, .. } = Arguments::parse();
     match work {
+        Work::Daily(options) => daily::compare(&options, runs, alone),
         Work::Rolling(options) => rolling::compare(&options, runs, alone),
         Work::Files(options) => files::compare(&options, runs, alone),
         Work::Growth(options) => growth::compare(&options, runs),

@@ -11,7 +11,7 @@ use crate::servers::{PORT, get};
 
 /// Lines of HAProxy's configuration for the page with its statistics.
 pub const STATISTICS: &str = "listen statistics\n bind :8404\n stats enable\n stats uri /\n";
-const STATISTICS_PORT: u16 = 8404;
+pub const STATISTICS_PORT: u16 = 8404;
 
 /// Pause between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
@@ -77,7 +77,7 @@ impl Timeline {
 }
 
 /// Returns the servers of the backend `web` to which HAProxy sends no new users.
-fn unused(statistics: SocketAddr) -> Vec<String> {
+pub fn unused(statistics: SocketAddr) -> Vec<String> {
     let table = get(statistics, "/;csv").unwrap();
     let server = |line: &str| {
         // The columns are those of the management guide, section 9.1.

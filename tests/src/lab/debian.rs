@@ -26,7 +26,7 @@ const PACKAGING: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,openssh-
 
 /// Packages of the servers on which benchmarks compare baton with other tools.
 const BENCHMARKS: &str =
-    "systemd,systemd-sysv,dbus,iproute2,procps,curl,haproxy,openssh-server,rsync,ansible";
+    "systemd,systemd-sysv,dbus,iproute2,procps,curl,haproxy,openssh-server,rsync,ansible,sudo,git";
 
 /// Software on the servers of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,0 +1,217 @@
+//! Deployment of one changed line from a laptop to two servers behind HAProxy, with the `baton.toml` that `baton new` proposes.
+//!
+//! The other way copies the sources to one server by rsync, and runs the same commands there over ssh, always in the same directory.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use baton_protocol::baton_toml::service::{self, Recipe};
+use baton_tests::lab::laptop::{LAPTOP, PROJECT};
+use baton_tests::lab::{Lab, Server};
+use baton_tests::mesh::wait;
+use baton_tests::package::debian_package;
+use baton_tests::programs::run;
+
+use crate::median;
+use crate::servers::{self, get};
+use crate::steps::{STATISTICS, STATISTICS_PORT, unused};
+
+/// Project that its framework's own generator makes.
+struct Project {
+    name: &'static str,
+    /// Script for this machine, which makes `project`, and fetches its dependencies into `packages`.
+    fetch: &'static str,
+    runtime: &'static str,
+    /// Options for its group.
+    group: &'static str,
+    /// File whose text `edition-0` the front page shows.
+    page: &'static str,
+    /// Task of its releases.
+    task: &'static str,
+}
+
+const PROJECTS: [Project; 2] = [
+    Project {
+        name: "django",
+        fetch: r#"python3 -m venv venv; venv/bin/pip install -q --no-compile wagtail==7.0; mkdir project; venv/bin/wagtail start shop project
+            venv/bin/pip download -q --python-version 3.13 --only-binary :all: -d packages gunicorn whitenoise django==5.2 wagtail==7.0
+            cd project; rm Dockerfile; echo 3.13 >.python-version
+            ls ../packages | cut -d - -f 1,2 | sed s/-/==/ >requirements.txt
+            echo '<p>edition-0</p>' >home/templates/home/welcome_page.html
+            printf '%s\n' 'SECRET_KEY = "benchmark"' 'ALLOWED_HOSTS = ["*"]' \
+                'MIDDLEWARE.append("whitenoise.middleware.WhiteNoiseMiddleware")' >>shop/settings/production.py"#,
+        runtime: "python=3.13",
+        group: "--persist db.sqlite3 --persist media --separate-files",
+        page: "home/templates/home/welcome_page.html",
+        task: "venv/bin/python manage.py migrate --noinput",
+    },
+    Project {
+        name: "next",
+        fetch: r#"export NPM_CONFIG_CACHE=$PWD/packages
+            npx --yes create-next-app@15.1.6 project --yes --empty --ts --eslint --tailwind --app --no-src-dir --use-npm --disable-git --skip-install
+            cd project; npm install --omit-lockfile-registry-resolved=false --ignore-scripts; rm -r node_modules
+            echo 24 >.nvmrc
+            echo 'export default function Home() { return <p>edition-0</p>; }' >app/page.tsx"#,
+        runtime: "nodejs=24",
+        group: "",
+        page: "app/page.tsx",
+        task: "true",
+    },
+];
+
+/// Variables with which a build finds the dependencies, as the servers of a lab reach no index.
+const OFFLINE: &str = "PIP_NO_INDEX=1 PIP_FIND_LINKS=/srv/packages NPM_CONFIG_OFFLINE=true NPM_CONFIG_AUDIT=false NEXT_TELEMETRY_DISABLED=1";
+
+/// Beginnings of the lines that end the steps before the rollout.
+const LINES: [&str; 4] = ["uploaded", "compile-begins", "compile-ends", "release "];
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Measure only this project.
+    #[arg(value_parser = PROJECTS.map(|it| it.name))]
+    project: Option<String>,
+}
+
+/// Seconds from the command to each of [`LINES`], to the first drain, and to the end.
+type Moments = [f64; 6];
+
+pub fn compare(options: &Options, runs: u32, alone: bool) {
+    println!(
+        "| project | tool | upload | dependencies | compile | pack | tasks and transfer | all these without compile | rollout |\n|{}",
+        " --- |".repeat(9)
+    );
+    for project in
+        PROJECTS.iter().filter(|it| options.project.as_deref().is_none_or(|name| name == it.name))
+    {
+        let lab = servers::start(&["web1", "web2", "lb1", LAPTOP]);
+        project.prepare(&lab);
+        project.print("baton", (1..=runs).map(|edition| project.deploy(&lab, edition)));
+        if !alone {
+            let line = project.prepare_rsync(&lab);
+            let copy = |edition| {
+                project.edit(&lab[LAPTOP], edition);
+                timed(&lab[LAPTOP], &line, || false)
+            };
+            copy(0);
+            project.print("rsync and ssh", (1..=runs).map(copy));
+        }
+    }
+}
+
+impl Project {
+    /// Brings the first edition into service.
+    fn prepare(&self, lab: &Lab) {
+        let (laptop, web1, lb1) = (lab.set_up_laptop(&debian_package()), &lab["web1"], &lab["lb1"]);
+        let fetched = tempfile::tempdir().unwrap();
+        let script = format!(
+            "({}); tar -cf project.tar -C project .; tar -cf packages.tar packages",
+            self.fetch
+        );
+        run(Command::new("sh").args(["-ec", &script]).current_dir(&fetched)).code(0);
+        laptop.copy_file(&fetched.path().join("project.tar"), "/root/project.tar");
+        laptop.output(&format!("tar -xf project.tar -C {PROJECT} && chown -R ann: {PROJECT}"));
+        web1.copy_file(&fetched.path().join("packages.tar"), "/root/packages.tar");
+        web1.output("tar -xf packages.tar -C /srv && chmod -R a+rX /srv/packages && mkdir -p /var/cache/baton/web && cp -r /srv/packages /var/cache/baton/web/.npm");
+        assert!(web1.put_mirror(&[self.runtime]));
+        web1.use_mirror();
+        lb1.put_file("/root/statistics", STATISTICS);
+        lb1.output("cat statistics >>/etc/haproxy/haproxy.cfg && systemctl start haproxy");
+        for line in [
+            "git init -q && baton new && baton init acme --with dev@web1,dev@web2 --witness dev@lb1",
+            r#"sed -i -E '/^\[build\]/,/^$/ s/^(command = .*"-c", ")(.*)"\]$/\1echo compile-begins \&\& \2 \&\& echo compile-ends"]/' baton.toml"#,
+            &format!(
+                "baton group create web --servers web1,web2 --port 8000 --balancer lb1 {}",
+                self.group
+            ),
+            &format!("printf '%s\\n' {OFFLINE} | baton env import --build=only"),
+            "baton group set web --min-healthy 2s && baton deploy",
+        ] {
+            laptop.typed(line).code(0);
+        }
+    }
+
+    fn edit(&self, laptop: &Server, edition: u32) {
+        laptop
+            .typed(&format!("sed -i 's/edition-[0-9]*/edition-{edition}/' {}", self.page))
+            .code(0);
+    }
+
+    fn deploy(&self, lab: &Lab, edition: u32) -> Moments {
+        let drains = || !unused((lab["lb1"].address, STATISTICS_PORT).into()).is_empty();
+        wait("both servers get users", || (!drains()).then_some(()));
+        self.edit(&lab[LAPTOP], edition);
+        let moments = timed(&lab[LAPTOP], "baton deploy", drains);
+        let page = get((lab["web2"].address, 8000).into(), "/").unwrap();
+        assert!(page.contains(&format!("edition-{edition}")) && moments[4] < moments[5], "{page}");
+        moments
+    }
+
+    /// Gives the login on `web1` the runtime and the commands of the build. Returns the line that uses them.
+    fn prepare_rsync(&self, lab: &Lab) -> String {
+        let file = service::parse(&lab[LAPTOP].typed("cat baton.toml").stdout).unwrap();
+        let Recipe::Command { install: Some(install), command, .. } = file.build.unwrap().recipe
+        else {
+            panic!("the proposal has no step for the dependencies")
+        };
+        let (install, command, task) = (&install.command[2], &command[2], self.task);
+        let script = format!(
+            "export PATH=/opt/runtime/bin:$PATH {OFFLINE} && cd shop && {install} && {command} && echo 'release ' && {task}"
+        );
+        lab["web1"].put_file("/home/dev/build", script);
+        lab["web1"].output(&format!(
+            "micromamba create -qy -p /opt/runtime -c conda-forge {} && cp -r /srv/packages /home/dev/.npm && chown -R dev: /home/dev",
+            self.runtime
+        ));
+        "rsync -a --exclude .git . dev@web1:shop && echo uploaded && ssh dev@web1 sh build"
+            .to_owned()
+    }
+
+    fn print(&self, tool: &str, runs: impl Iterator<Item = Moments>) {
+        let runs =
+            Vec::from_iter(runs.map(|[uploaded, begun, compiled, packed, drained, done]| {
+                let compile = compiled - begun;
+                [
+                    uploaded,
+                    begun - uploaded,
+                    compile,
+                    packed - compiled,
+                    drained - packed,
+                    drained - compile,
+                    done - drained,
+                ]
+            }));
+        let cells =
+            (0..runs[0].len()).map(|at| format!(" {:.1} |", median(runs.iter().map(|it| it[at]))));
+        println!("| {} | {tool} |{}", self.name, String::from_iter(cells));
+    }
+}
+
+/// Types a line. If no server `drains` meanwhile, its end counts as that moment.
+fn timed(laptop: &Server, line: &str, drains: impl Fn() -> bool) -> Moments {
+    let begun = Instant::now();
+    let now = || begun.elapsed().as_secs_f64();
+    let mut typed = laptop
+        .typing(&format!("({line}) 2>&1"))
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let lines = BufReader::new(typed.stdout.take().unwrap()).lines().map(|it| (now(), it.unwrap()));
+    let (lines, drained) = std::thread::scope(|scope| {
+        let reader =
+            scope.spawn(|| Vec::from_iter(lines.inspect(|(at, it)| eprintln!("{at:6.2} {it}"))));
+        while !reader.is_finished() && !drains() {
+            std::thread::sleep(LOOK_EVERY);
+        }
+        let drained = (!reader.is_finished()).then(now);
+        (reader.join().unwrap(), drained)
+    });
+    assert!(typed.wait().unwrap().success(), "{line}");
+    let [uploaded, begins, ends, packed] =
+        LINES.map(|start| lines.iter().find(|(_, it)| it.starts_with(start)).expect(start).0);
+    let done = now();
+    [uploaded, begins, ends, packed, drained.unwrap_or(done), done]
+}
