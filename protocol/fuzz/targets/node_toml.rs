@@ -7,6 +7,10 @@
 mod balancer_kind;
 #[path = "../../../node/host/src/config/mod.rs"]
 mod config;
+#[path = "../../../node/host/src/site.rs"]
+mod site;
+#[path = "../../../node/host/src/user.rs"]
+mod user;
 
 // The included files name the crate of the API, of which they need only one file.
 extern crate self as baton_api;
