@@ -69,6 +69,9 @@ pub(super) async fn provide(
     }
     if job.is_clean || !kept.has(&key()) {
         caller.step("deleting the earlier installation", || kept.clear()).map_err(failed)?;
+        if install.is_some() {
+            caller.tell(|| format!("installing the dependencies, from {}", inputs.join(", ")));
+        }
         shell.give(&new)?;
         let command = install.map_or_else(|| vec!["true".to_owned()], |it| it.command.clone());
         if let Err(mut failed) = shell.run(Step::Install, &new, &command).await {
@@ -94,7 +97,7 @@ pub(super) async fn provide(
     caller.step("copying the installed files", || kept.lend(job.checkout)).map(Some).map_err(failed)
 }
 
-/// Returns the paths of `install_from` that the project has, and the targets of those that are links within it.
+/// Returns the paths of `install_from` that the project has, with the links on their way, and the targets of these within it.
 fn inputs(checkout: &Path, install: &Install) -> Result<Vec<String>, Failed> {
     let all = Vec::from_iter(install.from.iter().map(|it| it.as_str().to_owned()));
     let top = checkout.canonicalize().map_err(Failed::error)?;
@@ -102,6 +105,10 @@ fn inputs(checkout: &Path, install: &Install) -> Result<Vec<String>, Failed> {
         Some(top.join(it).canonicalize().ok()?.strip_prefix(&top).ok()?.to_str()?.to_owned())
     };
     let mut found = BTreeSet::from_iter(all.iter().cloned().chain(all.iter().filter_map(target)));
+    let on_the_way = all.iter().flat_map(|it| Path::new(it).ancestors());
+    found.extend(
+        on_the_way.filter(|it| top.join(it).is_symlink()).map(|it| it.display().to_string()),
+    );
     found.retain(|it| {
         !it.is_empty() && installed::is_inside(&top, it) && top.join(it).symlink_metadata().is_ok()
     });
@@ -114,4 +121,28 @@ fn inputs(checkout: &Path, install: &Install) -> Result<Vec<String>, Failed> {
     let is_below_another =
         |path: &String| found.iter().any(|it| it != path && Path::new(path).starts_with(it));
     Ok(found.iter().filter(|it| !is_below_another(it)).cloned().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn links_bring_their_targets_only_from_within_the_project() {
+        let project = tempfile::tempdir().unwrap();
+        let script = "mkdir real; touch real/a real/b real/c; ln -s real way; ln -s real/b lock; ln -s /etc out";
+        assert!(
+            Command::new("sh")
+                .args(["-ec", script])
+                .current_dir(&project)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let from = ["way/a", "lock", "out/passwd", "absent"].map(|it| it.parse().unwrap()).into();
+        let found = inputs(project.path(), &Install { command: Vec::new(), from }).unwrap();
+        assert_eq!(found, ["lock", "out", "real/a", "real/b", "way"]);
+    }
 }

@@ -16,6 +16,7 @@ use std::process::Command;
 
 use baton_protocol::codec;
 use baton_protocol::id::BootId;
+use ignore::WalkBuilder;
 use serde::{Deserialize, Serialize};
 
 use baton_files::access::Access;
@@ -64,8 +65,13 @@ pub(super) struct Loan {
 impl Installed {
     /// Returns whether the original is whole, and was made from the inputs that `key` stands for.
     pub(super) fn has(&self, key: &str) -> bool {
-        fs::read_to_string(self.0.join(KEY)).is_ok_and(|it| it == key)
-            && self.0.join(ORIGINAL).is_dir()
+        fs::read_to_string(self.0.join(KEY)).is_ok_and(|it| it == self.with_count(key))
+    }
+
+    /// Adds the number of the original's entries to a key. A person or a cleanup by age may have deleted some.
+    fn with_count(&self, key: &str) -> String {
+        let entries = WalkBuilder::new(self.0.join(ORIGINAL)).standard_filters(false).build();
+        format!("{key} {}", entries.flatten().count())
     }
 
     /// Deletes the installation.
@@ -79,7 +85,7 @@ impl Installed {
     pub(super) fn put(&self, made: &Path, key: &str) -> io::Result<()> {
         fs::rename(made, self.0.join(ORIGINAL))?;
         kernel::sync_file_system(&fs::File::open(&self.0)?)?;
-        Access::Private.write(self.0.join(KEY), key)
+        Access::Private.write(self.0.join(KEY), self.with_count(key))
     }
 
     /// Adds the installed files to the sources in `checkout`. They replace any of the same names.
@@ -261,6 +267,17 @@ mod tests {
             Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
         assert!(ended.status.success(), "{script}: {ended:?}");
         String::from_utf8(ended.stdout).unwrap()
+    }
+
+    #[test]
+    fn an_installation_that_has_lost_a_file_does_not_count() {
+        let root = tempfile::tempdir().unwrap();
+        let (installed, made) = (Installed(root.path().to_owned()), root.path().join("new"));
+        run(&made, INSTALL);
+        installed.put(&made, "key").unwrap();
+        assert!(installed.has("key") && !installed.has("other"));
+        run(&root.path().join(ORIGINAL), "rm modules/a/deep/file");
+        assert!(!installed.has("key"));
     }
 
     proptest! {
