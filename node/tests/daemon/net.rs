@@ -10,6 +10,9 @@ use tokio::time::timeout;
 
 const SOON: Duration = Duration::from_secs(20);
 
+/// Time for handshakes in tests that are not about their limit. All nodes share one thread of a busy machine.
+const AMPLE: Duration = Duration::from_secs(120);
+
 struct Node {
     id: NodeId,
     net: Net,
@@ -115,20 +118,20 @@ async fn a_node_that_is_not_the_expected_one_is_not_connected() {
 
 #[tokio::test]
 async fn two_that_dial_each_other_keep_one_pair() {
-    let (mut a, mut b) = (node(1).await, node(2).await);
+    let (mut a, mut b) = (node_with(1, AMPLE).await, node_with(2, AMPLE).await);
     a.net.handle.dial(address(&b), Some(b.id));
     b.net.handle.dial(address(&a), Some(a.id));
     let mut up = 0_i32;
-    let settle = async {
-        loop {
-            match event(&mut a).await {
-                NetEvent::Connected { .. } => up += 1,
-                NetEvent::Disconnected { .. } => up -= 1,
-                _ => {}
-            }
+    // The first pair may be replaced, so this waits for two quiet seconds with a pair.
+    while let Ok(event) =
+        timeout(if up == 0 { SOON } else { Duration::from_secs(2) }, event(&mut a)).await
+    {
+        match event {
+            NetEvent::Connected { .. } => up += 1,
+            NetEvent::Disconnected { .. } => up -= 1,
+            _ => {}
         }
-    };
-    let _ = timeout(Duration::from_secs(2), settle).await;
+    }
     assert_eq!(up, 1, "one pair, up");
     a.net.handle.send_control(b.id, b"still here".to_vec());
     loop {
@@ -258,7 +261,7 @@ async fn a_port_in_use_is_named() {
 async fn twenty_nodes_make_a_full_mesh() {
     let mut nodes = Vec::new();
     for number in 1..=20 {
-        nodes.push(node(number).await);
+        nodes.push(node_with(number, AMPLE).await);
     }
     for (at, from) in nodes.iter().enumerate() {
         for to in &nodes[at + 1..] {
@@ -268,7 +271,9 @@ async fn twenty_nodes_make_a_full_mesh() {
     for node in &mut nodes {
         let mut met = std::collections::BTreeSet::new();
         while met.len() < 19 {
-            if let NetEvent::Connected { node, .. } = event(node).await {
+            if let NetEvent::Connected { node, .. } =
+                timeout(AMPLE, node.net.events.recv()).await.unwrap().unwrap()
+            {
                 met.insert(node);
             }
         }
