@@ -34,6 +34,11 @@ impl Stamp {
         }
     }
 
+    /// Returns whether a further name for the file explains the difference to an `earlier` stamp.
+    pub fn is_linked_from(self, earlier: Self) -> bool {
+        Self { changed: earlier.changed, ..self } == earlier
+    }
+
     /// Returns the stamp of a file that is about to be read, unless it was written so recently that a further write might not show.
     pub fn if_settled(file: &Metadata) -> Option<Self> {
         let age = SystemTime::now().duration_since(file.modified().ok()?).ok()?;

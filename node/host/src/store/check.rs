@@ -70,6 +70,15 @@ impl Store {
         Ok(self.note_damage(release, paths(&tree.dir, &doubtful_damage(&tree))))
     }
 
+    /// Runs `link`, which gives the files of a release further names. That changes their stamps, and is no reason to hash them again.
+    pub(super) fn keeping_verified<T>(&self, release: ReleaseId, link: impl FnOnce() -> T) -> T {
+        let Ok(tree) = self.staged_tree(release) else { return link() };
+        restamp(&tree, |new, old| new == old);
+        let linked = link();
+        restamp(&tree, Stamp::is_linked_from);
+        linked
+    }
+
     fn note_damage(&self, release: ReleaseId, damaged: Vec<PathBuf>) -> Vec<PathBuf> {
         if !damaged.is_empty() {
             let mut state = self.state();
@@ -101,6 +110,16 @@ impl Store {
         super::mountable::refresh(to)?;
         self.discard(from)
     }
+}
+
+/// Gives each verified file its present stamp, if that `follows` from the last one. The others are no longer verified.
+fn restamp(tree: &Tree, follows: fn(Stamp, Stamp) -> bool) {
+    let Some(Verified { stamps, .. }) = &mut *locked(&tree.verified) else { return };
+    let renewed = |at: usize| {
+        let old = (*stamps.get(at)?)?;
+        Some(Stamp::of(&tree.path(at).symlink_metadata().ok()?)).filter(|new| follows(*new, old))
+    };
+    *stamps = parallel::map(stamps.len(), |at| Ok::<_, ()>(renewed(at))).unwrap_or_default();
 }
 
 fn paths(tree: &Path, entries: &[&ManifestEntry]) -> Vec<PathBuf> {
@@ -298,6 +317,17 @@ mod tests {
         assert!(is_damaged());
         rot(Duration::ZERO);
         assert!(!is_damaged(), "the file is not read");
+        let link = |group: &str| {
+            std::thread::sleep(Duration::from_millis(20));
+            let places = [("media".into(), super::super::Place::Directory)];
+            store.mountable(release, &group.parse().unwrap(), &places).unwrap();
+        };
+        link("web");
+        assert!(!is_damaged(), "nor after baton has linked it");
+        put("two");
+        link("staging");
+        assert!(is_damaged(), "a link hides no earlier edit");
+        rot(Duration::ZERO);
         assert_eq!(store.check(release).unwrap(), [page]);
         assert!(is_damaged(), "what a scrub has found is not overlooked");
     }

@@ -12,6 +12,7 @@ use baton_protocol::id::ReleaseId;
 use super::Store;
 use baton_files::error::StoreError;
 use baton_files::error::{At, in_tree};
+use baton_files::parallel;
 
 impl Store {
     /// Makes each file of `next` that differs from the one of `served` newer than that, and no other file older.
@@ -22,7 +23,7 @@ impl Store {
         let (old, new) = (self.manifest(served)?, self.manifest(next)?);
         let (old_tree, new_tree, now) = (self.tree(served)?, self.tree(next)?, SystemTime::now());
         let files = new.entries().iter().filter(|it| matches!(it.kind, EntryKind::File { .. }));
-        for entry in files {
+        let dated = parallel::map_items(&Vec::from_iter(files), |entry| {
             let earlier = old.get(entry.path.as_str());
             let is_same = earlier.is_some_and(|it| it.kind.chunks() == entry.kind.chunks());
             let since = earlier.and_then(|it| modified(&in_tree(&old_tree, &it.path)).ok());
@@ -35,9 +36,9 @@ impl Store {
                 None => now,
             };
             let path = in_tree(&new_tree, &entry.path);
-            raise(&path, least).at("set the time of", &path)?;
-        }
-        Ok(())
+            raise(&path, least).at("set the time of", &path)
+        });
+        dated.map(drop)
     }
 }
 

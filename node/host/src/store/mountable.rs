@@ -3,15 +3,17 @@
 //! Each such path needs a place in the release. The stored files are never changed for that, so that every version of baton can start
 //! them. A second tree beside them has the places, and a hard link to each file.
 
+use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, lchown, symlink};
+use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::{GroupName, ReleaseId};
 
 use super::layout::TREE;
 use super::{Store, disk};
+use crate::anchor::Anchor;
 use baton_files::access::Access;
 use baton_files::error::At;
 use baton_files::error::StoreError;
@@ -75,7 +77,8 @@ impl Store {
         }
         // The next start of the daemon removes what a crash leaves under such a name.
         let new = self.layout.staging().join(format!("pack-{}", self.next_number()));
-        let made = mirror(&tree, &new, &|_| false)
+        let made = self
+            .keeping_verified(release, || mirror(&tree, &new, &|_| false))
             .and_then(|()| places.iter().try_for_each(|(path, place)| place.make(&new.join(path))))
             .at("make the places of `persist` for", &tree)
             .and_then(|()| disk::sync_all(&new))
@@ -123,9 +126,18 @@ fn mirror(from: &Path, to: &Path, is_place: &dyn Fn(&Metadata) -> bool) -> io::R
     if !source.is_dir() {
         return Ok(());
     }
+    let (open_from, open_to) = (Anchor::open(from)?, Anchor::open(to)?);
+    let inodes =
+        BTreeMap::from_iter(open_to.entries()?.iter().map(|it| (it.file_name(), it.ino())));
     for entry in fs::read_dir(from)? {
-        let name = entry?.file_name();
-        mirror(&from.join(&name), &to.join(&name), is_place)?;
+        let entry = entry?;
+        let name = entry.file_name();
+        // For nearly all files, the two listings tell enough.
+        match (entry.file_type()?.is_dir(), inodes.get(&name)) {
+            (false, None) => open_to.hard_link(&open_from, &name)?,
+            (false, Some(inode)) if *inode == entry.ino() => {}
+            _ => mirror(&from.join(&name), &to.join(&name), is_place)?,
+        }
     }
     lchown(to, Some(source.uid()), Some(source.gid()))?;
     fs::set_permissions(to, source.permissions())?;
