@@ -1,5 +1,6 @@
 //! Thread that carries out the node's commands on the store, one after the other, and reports the results.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
@@ -110,7 +111,7 @@ pub(super) fn damage(store: &Store, release: ReleaseId, scope: CheckScope) -> Op
 }
 
 fn apply(
-    store: &Store,
+    store: &Arc<Store>,
     engines: &Engines,
     checks: &Sender<(ReleaseId, CheckScope)>,
     command: StoreCommand,
@@ -118,7 +119,7 @@ fn apply(
     let (release, result) = match command {
         StoreCommand::Begin { header } => {
             let release = header.id();
-            match store.begin(&header) {
+            match with_room(store, || store.begin(&header)) {
                 Ok(Begun::Staged) if store.header(release).is_ok_and(|it| it != header) => {
                     let contents = store
                         .set_signatures(release, header.signatures.clone())
@@ -136,7 +137,9 @@ fn apply(
                 Err(error) => (release, Err(error)),
             }
         }
-        StoreCommand::Prepare { release } => (release, prepare(store, engines, release)),
+        StoreCommand::Prepare { release } => {
+            (release, with_room(store, || prepare(store, engines, release)))
+        }
         StoreCommand::Seal { release } => {
             let sealed = store.seal(release).map(|()| engines.load(store, release));
             (release, sealed.map(|()| StoreEvent::Sealed { release }))
@@ -159,14 +162,29 @@ fn apply(
             return None;
         }
         StoreCommand::Retain { keep } => {
-            if let Err(error) = store.retain(&keep) {
-                tracing::warn!(%error, "removing releases");
-            }
+            retire(store, &keep);
             engines.prune(store);
             return None;
         }
     };
     Some(Stored::Event(result.unwrap_or_else(|error| failed(release, &error))))
+}
+
+/// Removes releases. Another thread deletes their files, so that the next release does not wait for that.
+fn retire(store: &Arc<Store>, keep: &BTreeSet<ReleaseId>) {
+    let warn = |error: &StoreError| tracing::warn!(%error, "removing releases");
+    if !store.retire(keep).inspect_err(warn).is_ok_and(|it| it.is_empty()) {
+        let store = Arc::clone(store);
+        std::thread::spawn(move || store.purge().inspect_err(warn));
+    }
+}
+
+/// Does some work. If the disk is full, does it once more when the removed releases are gone.
+fn with_room<T>(store: &Store, work: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
+    work().or_else(|error| match error.missing_bytes() {
+        Some(_) => store.purge().and_then(|()| work()),
+        None => Err(error),
+    })
 }
 
 fn failed(release: ReleaseId, error: &StoreError) -> StoreEvent {

@@ -81,6 +81,8 @@ pub struct Store {
     state: Mutex<State>,
     /// Lock that keeps those who serve a release away while it is on its way to the staged ones.
     moving: RwLock<()>,
+    /// Lock that is held while retired releases are deleted.
+    purging: Mutex<()>,
     /// Lock file, held as long as the store is open.
     _lock: File,
 }
@@ -100,6 +102,8 @@ struct State {
     offered: BTreeMap<ReleaseId, Arc<Tree>>,
     /// Trees of staged releases that are served, the last used one at the end.
     loaded: Vec<(ReleaseId, Arc<Tree>)>,
+    /// Directories in the trash that nobody is deleting yet.
+    retired: Vec<PathBuf>,
     /// Counter for unique names of temporary files and directories.
     counter: u64,
 }
@@ -147,8 +151,8 @@ impl Store {
         disk::sync_dir(&layout.root)?;
         let staged = staged_in(&layout)?;
         let state = Mutex::new(State { staged, ..State::default() });
-        let (files, portions, moving) = Default::default();
-        let store = Self { layout, files, portions, state, moving, _lock: lock };
+        let (files, portions, moving, purging) = Default::default();
+        let store = Self { layout, files, portions, state, moving, purging, _lock: lock };
         store.empty_trash()?;
         Ok(store)
     }

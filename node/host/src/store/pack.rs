@@ -126,6 +126,9 @@ impl Store {
         }
         let began = SystemTime::now();
         let found = walk(&source, &request.except)?;
+        if self.free_bytes()? / 2 < found.size_bytes {
+            self.purge()?;
+        }
         let dir = self.layout.staging().join(format!("pack-{}", self.next_number()));
         disk::ensure_private_dir(&dir)?;
         let free = self.free_bytes()?;

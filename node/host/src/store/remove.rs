@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use baton_protocol::id::ReleaseId;
 
 use super::layout::Layout;
+use super::partial::locked;
 use super::{Store, disk};
 use baton_files::error::StoreError;
 use baton_files::walk::entries;
@@ -21,6 +22,15 @@ impl Store {
     /// # Errors
     /// A directory cannot be moved or removed. Those before it are gone.
     pub fn retain(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
+        let going = self.retire(keep);
+        self.purge().and(going)
+    }
+
+    /// Like [`Self::retain`], but the files of complete releases take their room until [`Self::purge`].
+    ///
+    /// # Errors
+    /// A directory cannot be moved or removed.
+    pub fn retire(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
         let pinned = self.pinned()?;
         let mut going = self.unwanted(keep, &pinned);
         for &release in &going {
@@ -31,7 +41,8 @@ impl Store {
             state.loaded.retain(|(id, _)| *id != release);
             drop(state);
             self.files.close(release);
-            self.discard(&dir)?;
+            let trash = self.move_to_trash(&dir)?;
+            self.state().retired.push(trash);
         }
         for release in self.partials()?.into_iter().filter(|id| !keep.contains(id)) {
             if self.state().unheard.contains(&release) {
@@ -41,6 +52,16 @@ impl Store {
             going.push(release);
         }
         Ok(going)
+    }
+
+    /// Deletes the files of retired releases, and waits for any other thread that does.
+    ///
+    /// # Errors
+    /// A directory cannot be removed. The next start tries again.
+    pub fn purge(&self) -> Result<(), StoreError> {
+        let _purging = locked(&self.purging);
+        std::iter::from_fn(|| self.state().retired.pop())
+            .try_for_each(|dir| disk::remove_tree(&dir))
     }
 
     /// Lets the next [`Self::retain`] remove a release that was packed here, and then refused.
@@ -73,10 +94,14 @@ impl Store {
 
     /// Moves a directory to the trash, durably, and then removes it.
     pub(super) fn discard(&self, dir: &Path) -> Result<(), StoreError> {
+        disk::remove_tree(&self.move_to_trash(dir)?)
+    }
+
+    fn move_to_trash(&self, dir: &Path) -> Result<PathBuf, StoreError> {
         let trash = self.layout.trash().join(self.next_number().to_string());
         disk::rename(dir, &trash)?;
         dir.parent().map_or(Ok(()), disk::sync_dir)?;
-        disk::remove_tree(&trash)
+        Ok(trash)
     }
 
     /// Removes what an earlier run has left in the trash, and the releases that it was packing or repairing.
