@@ -13,6 +13,8 @@ const TICKS_PER_SECOND: u32 = 100;
 pub struct Held {
     /// Resident memory in KiB.
     pub resident_kib: u64,
+    /// Part of that which is not in the page cache, as the program is.
+    pub own_kib: u64,
     /// Number of open descriptors.
     pub descriptors: u64,
 }
@@ -21,17 +23,25 @@ impl Held {
     /// Reads the resources of a process; `None` if it has ended.
     pub fn by(pid: u32) -> Option<Self> {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-        let resident_kib = resident.split_whitespace().next()?.parse().ok()?;
+        let kib = |name: &str| {
+            status
+                .lines()
+                .find_map(|it| it.strip_prefix(name))?
+                .split_whitespace()
+                .next()?
+                .parse()
+                .ok()
+        };
+        let (resident_kib, own_kib) = (kib("VmRSS:")?, kib("RssAnon:")?);
         let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count() as u64;
-        Some(Self { resident_kib, descriptors })
+        Some(Self { resident_kib, own_kib, descriptors })
     }
 
     /// Returns whether the process uses more than `before` without a reason. Half as much memory again, and a few
     /// connections of peers, are normal.
     pub fn has_grown(&self, before: &Self) -> bool {
         const DESCRIPTORS_SLACK: u64 = 10;
-        self.resident_kib > before.resident_kib * 3 / 2
+        self.own_kib > before.own_kib + before.resident_kib / 2
             || self.descriptors > before.descriptors + DESCRIPTORS_SLACK
     }
 }

@@ -3,7 +3,7 @@
 //! * [`config`]: `node.toml`; [`keys`]: the node's files of keys; [`store`]: the releases on its disk; [`daemon`]: baton's own unit
 //! * [`site`]: the files of nginx and PHP-FPM for a group; [`anchor`]: the way through directories that other users can change
 //! * [`connection`]: TCP and TLS with a key; [`quota`]: bounds on connections; [`clock`]: time since the boot; [`kernel`]: calls that macOS lacks
-//! * [`user`], [`processes`], [`mounts`], [`tcp_table`], [`program`], [`shutdown`], [`older_systemd`]: facts of the machine
+//! * [`user`], [`processes`], [`mounts`], [`tcp_table`], [`program`], [`shutdown`], [`older_systemd`]: facts of the machine; [`memory`]: what an idle daemon gives back
 
 pub mod anchor;
 pub mod clock;
@@ -12,6 +12,7 @@ pub mod connection;
 pub mod daemon;
 pub mod kernel;
 pub mod keys;
+pub mod memory;
 pub mod mounts;
 pub mod older_systemd;
 pub mod processes;

@@ -63,7 +63,7 @@ use baton_balancer::nginx::Steering;
 use baton_balancer::{HaProxy, haproxy, state_file};
 use baton_host::config::{BalancerConfig, Config};
 use baton_host::store::Store;
-use baton_host::{clock, keys};
+use baton_host::{clock, keys, memory};
 use baton_service::agent_check::AgentCheck;
 use baton_service::boot;
 use baton_service::container::Engines;
@@ -95,6 +95,9 @@ const GATES_MAX: usize = 16;
 
 /// Results of tasks and other work that may wait.
 const RESULTS_MAX: usize = 16;
+
+/// Events of a transfer that are handled before the loop looks at its other sources again.
+const EVENTS_AT_ONCE: usize = 32;
 
 /// Pause between two returns of unused memory to the system.
 const TIDY_EVERY: Duration = Duration::from_secs(15);
@@ -179,6 +182,7 @@ pub async fn start(
         reloads: false,
         hurry,
         hurried_at: LogIndex::default(),
+        tidied_at: LogIndex::default(),
         disk_warn_at: clock::now(),
         config,
         node,
@@ -307,6 +311,8 @@ struct Driver {
     /// Signal for the reader of HAProxy, and the last entry of the log for which it was considered.
     hurry: Arc<Notify>,
     hurried_at: LogIndex,
+    /// Last entry of the log at which the pages of the program were unmapped.
+    tidied_at: LogIndex,
 }
 
 impl Drop for Driver {
@@ -362,7 +368,9 @@ impl Driver {
                     self.feed(Input::Balancer(group, status));
                 }
                 Some(news) = self.seeded.next() => self.take_seed_news(news),
-                Some(event) = from.events.recv() => self.take_net_event(event),
+                Some(first) = from.events.recv() => {
+                    with_waiting(first, &mut from.events).for_each(|it| self.take_net_event(it));
+                }
                 Some(ticket) = from.failed_uploads.recv() => self.upload_failed(ticket),
                 Some(request) = from.requested.recv() => self.take_request(request),
                 _ = wall.tick() => {
@@ -376,7 +384,9 @@ impl Driver {
                 }
                 _ = tidying.tick() => self.give_back_memory(),
                 _ = addresses.tick() => self.follow_addresses(),
-                Some(stored) = from.stored.recv() => self.take_stored(stored),
+                Some(first) = from.stored.recv() => {
+                    with_waiting(first, &mut from.stored).for_each(|it| self.take_stored(it));
+                }
                 () = wake => self.feed(Input::Timeout),
             }
         }
@@ -384,12 +394,16 @@ impl Driver {
     }
 
     /// Returns the memory that the last transfers have used, unless one is under way.
-    fn give_back_memory(&self) {
+    fn give_back_memory(&mut self) {
         if self.seeded.is_idle()
             && self.node.agent().library().fetching().next().is_none()
             && self.uploads.rest()
         {
-            tokio::task::spawn_blocking(baton_host::kernel::give_back_memory);
+            tokio::task::spawn_blocking(memory::give_back_heap);
+            let applied = self.node.fleet().applied();
+            if std::mem::replace(&mut self.tidied_at, applied) != applied {
+                tokio::task::spawn_blocking(memory::unmap_program);
+            }
         }
     }
 
@@ -517,6 +531,11 @@ impl Driver {
             }
         }
     }
+}
+
+/// Returns an event, and some that wait behind it.
+fn with_waiting<T>(first: T, queue: &mut mpsc::Receiver<T>) -> impl Iterator<Item = T> {
+    std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())).take(EVENTS_AT_ONCE)
 }
 
 /// Returns the slot whose instance gets the users of a group.

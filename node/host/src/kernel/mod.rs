@@ -40,13 +40,3 @@ pub fn ignores_hangup() -> bool {
             && present.sa_sigaction == libc::SIG_IGN
     }
 }
-
-/// Returns freed memory to the system. glibc would keep most of it for the life of the process.
-#[allow(unsafe_code)] // no crate wraps malloc_trim(3)
-pub fn give_back_memory() {
-    // SAFETY: the call takes no pointer, and locks the allocator itself.
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    unsafe {
-        libc::malloc_trim(0);
-    }
-}
