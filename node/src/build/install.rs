@@ -68,7 +68,7 @@ pub(super) async fn provide(
         installed::remove(&shell.home().join(runtime::KEPT)).map_err(failed)?;
     }
     if job.is_clean || !kept.has(&key()) {
-        caller.step("deleting the earlier installation", || kept.clear()).map_err(failed)?;
+        caller.step("making room for the installation", || kept.drop_spare()).map_err(failed)?;
         if install.is_some() {
             caller.tell(|| format!("installing the dependencies, from {}", inputs.join(", ")));
         }

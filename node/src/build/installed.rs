@@ -74,15 +74,16 @@ impl Installed {
         format!("{key} {}", entries.flatten().count())
     }
 
-    /// Deletes the installation.
-    pub(super) fn clear(&self) -> io::Result<()> {
-        remove(&self.0.join(KEY))?;
-        fs::File::open(&self.0)?.sync_all()?;
-        [MARKS, SPARE, ORIGINAL].iter().try_for_each(|name| remove(&self.0.join(name)))
+    /// Deletes the spare copy. The original stays, in case the next installation fails.
+    pub(super) fn drop_spare(&self) -> io::Result<()> {
+        [MARKS, SPARE].iter().try_for_each(|name| remove(&self.0.join(name)))
     }
 
-    /// Makes the directory of a finished installation the original, after [`Self::clear`].
+    /// Makes the directory of a finished installation the original, after [`Self::drop_spare`].
     pub(super) fn put(&self, made: &Path, key: &str) -> io::Result<()> {
+        remove(&self.0.join(KEY))?;
+        fs::File::open(&self.0)?.sync_all()?;
+        remove(&self.0.join(ORIGINAL))?;
         fs::rename(made, self.0.join(ORIGINAL))?;
         kernel::sync_file_system(&fs::File::open(&self.0)?)?;
         Access::Private.write(self.0.join(KEY), self.with_count(key))

@@ -289,7 +289,7 @@ async fn reuse(
     })?;
     caller.tell(|| {
         format!(
-            "release {service} {version} was built before; to build it again, choose another --version"
+            "release {service} {version} was built before; to build it again, add --clean-build"
         )
     });
     match (release.registered, release.staged_here) {

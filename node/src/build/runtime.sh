@@ -16,9 +16,12 @@ create() {
   }
 }
 
+# A person or a cleanup by age may have deleted some of the kept files.
+count() { find "$kept/runtime" | wc -l; }
+
 export PATH="$runtime/bin:$kept/tools/bin:$kept/compilers:$PATH"
 # shellcheck disable=SC2086 # The lists have several words, without patterns.
-if [ -e "$kept/whole" ]; then
+if [ -e "$kept/whole" ] && { [ "$step" = build ] || [ "$(cat "$kept/whole")" = "$(count)" ]; }; then
   [ "$step" = build ] || cp -a "$kept/runtime" "$runtime"
 else
   rm -rf "$kept" "$runtime"
@@ -38,7 +41,7 @@ else
   cp -a "$runtime" "$kept/runtime"
   rm -rf "$HOME/mamba"
   sync -f "$kept"
-  touch "$kept/whole"
+  count >"$kept/whole"
 fi
 touch "$kept"
 # shellcheck disable=SC2012 # The names are hashes.

@@ -185,6 +185,9 @@ fn dependencies_are_installed_once_for_each_lock_file_and_no_build_changes_them_
         ),
         &["has seen only .npmrc"],
     );
+    let back = "echo two >lock && rm .npmrc && sed -i 's/cat VERSION;/echo installs now;/' baton.toml && echo v3 >VERSION && baton deploy";
+    assert_has(&say(laptop, back, 0), &["the dependencies are installed already"]);
+    web1.wait_for("test $(find /var/lib/baton-groups/.web.baton -maxdepth 1 -type d -name '[0-9]*' | wc -l) = 4");
     say(laptop, "baton group remove web --yes", 0);
     web1.wait_for("test ! -e /var/cache/baton/+installed/web");
 }
