@@ -10,7 +10,7 @@ use crate::output::Format;
 pub fn bar(format: Format) -> Option<ProgressBar> {
     let live = format == Format::Text && std::io::stderr().is_terminal();
     live.then(|| {
-        let style = ProgressStyle::with_template("{bar:32} {pos}/{len} {wide_msg}");
+        let style = ProgressStyle::with_template("{bar:32} {pos}/{len} {elapsed} {wide_msg}");
         ProgressBar::new(1).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
     })
 }

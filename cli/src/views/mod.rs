@@ -3,6 +3,7 @@
 pub mod causes;
 pub mod data;
 pub mod groups;
+mod patience;
 pub mod rollout;
 #[cfg(test)]
 pub mod samples;

@@ -20,6 +20,7 @@ use crate::output::{Format, done, in_one_line, or_dash, print_line};
 use crate::progress::bar;
 use crate::views::causes::Causes;
 use crate::views::gate_in_words;
+use crate::views::patience::Patience;
 
 /// Pause between two lines about the traffic.
 const TRAFFIC_EVERY: Duration = Duration::from_secs(15);
@@ -39,6 +40,7 @@ pub struct Report {
     /// Notes on users' files that were reported, and warnings of visits.
     notes: BTreeSet<String>,
     causes: Causes,
+    patience: Patience,
     /// Time at which the reason for a wait of the error guard was reported last.
     suspicion_told_at: Option<Instant>,
 }
@@ -55,6 +57,7 @@ impl Report {
             traffic_told_at: Instant::now(),
             notes: BTreeSet::new(),
             causes: Causes::default(),
+            patience: Patience::new(Instant::now()),
             suspicion_told_at: None,
         }
     }
@@ -143,7 +146,12 @@ impl RolloutReport for Report {
         } else {
             let before = self.last.as_ref().map(events);
             let before = before.unwrap_or_default();
-            let news = events(view).into_iter().filter(|event| !before.contains(event));
+            let mut news =
+                Vec::from_iter(events(view).into_iter().filter(|event| !before.contains(event)));
+            match awaited(view).filter(|_| news.is_empty() && self.format == Format::Text) {
+                Some(step) => news.extend(self.patience.line(Instant::now(), &step)),
+                None => self.patience = Patience::new(Instant::now()),
+            }
             let found = [self.newly_staged(view), remarks, self.new_results(view)].concat();
             for event in found.into_iter().chain(news) {
                 match self.format {
@@ -195,6 +203,16 @@ fn headline(view: &RolloutView) -> String {
         .map(|left| format!(", watches for {}", span(left)))
         .unwrap_or_default();
     format!("{}{stage}{left}{watch}{reason}{spread}{task}{gates} {}", view.phase, moving.join(", "))
+}
+
+/// Names the work that a rollout waits for: a task, the servers with a permit, or the transfer.
+fn awaited(view: &RolloutView) -> Option<String> {
+    let task =
+        view.tasks.iter().find_map(|it| Some(format!("task {} on {}", it.name, it.node.as_ref()?)));
+    let holders =
+        Vec::from_iter(view.nodes.iter().filter(|it| it.permit.is_some()).map(node_in_words));
+    let holders = (!holders.is_empty()).then(|| holders.join(", "));
+    task.or(holders).or(view.spread.map(|it| it.to_string())).filter(|_| !view.over)
 }
 
 /// Describes the traffic of each version in one line, if there is anything to tell.

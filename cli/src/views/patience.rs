@@ -1,0 +1,46 @@
+//! Lines about a step of a rollout that takes long, for output without a progress bar.
+
+use std::time::{Duration, Instant};
+
+/// Time after which a step is named, and the limits of the growing pause between further lines.
+const NAMED_AFTER: Duration = Duration::from_secs(2);
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Clock of one step.
+pub struct Patience {
+    begun: Instant,
+    next_line: Instant,
+}
+
+impl Patience {
+    pub fn new(now: Instant) -> Self {
+        Self { begun: now, next_line: now + NAMED_AFTER }
+    }
+
+    /// Returns a line about the `step`, if one is due.
+    pub fn line(&mut self, now: Instant, step: &str) -> Option<String> {
+        (now >= self.next_line).then(|| {
+            let taken = now - self.begun;
+            self.next_line = now + taken.clamp(PAUSE_MIN, PAUSE_MAX);
+            format!("{step}: {} s so far", taken.as_secs())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_is_named_after_two_seconds_and_at_least_each_minute() {
+        let begun = Instant::now();
+        let mut patience = Patience::new(begun);
+        let lines =
+            (0..220).filter_map(|it| patience.line(begun + Duration::from_secs(it), "task"));
+        assert_eq!(
+            Vec::from_iter(lines),
+            [2, 12, 24, 48, 96, 156, 216].map(|it| format!("task: {it} s so far"))
+        );
+    }
+}
