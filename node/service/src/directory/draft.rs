@@ -32,7 +32,12 @@ impl Draft {
         std::mem::replace(&mut self.0.made.lock().unwrap_or_else(PoisonError::into_inner), new)
     }
 
-    /// Waits for the directory. The work on a draft ends for that, because a service that has crashed may need the directory to start.
+    /// Returns whether another thread waits for the directory.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.0.waiting.load(Ordering::Relaxed) > 0
+    }
+
+    /// Waits for the directory. The work on a draft or an old view ends for that, because a service that has crashed may need the directory to start.
     pub(super) fn interrupt<T>(&self, wait: impl FnOnce() -> T) -> T {
         self.0.waiting.fetch_add(1, Ordering::Relaxed);
         let result = wait();
@@ -54,7 +59,7 @@ impl Directory {
             return Ok(());
         }
         site.take_up_draft(release)?;
-        let is_awaited = || self.draft.0.waiting.load(Ordering::Relaxed) > 0;
+        let is_awaited = || self.draft.is_awaited();
         if let Err(error) = site.copy_release(release, tree, linking, &is_awaited) {
             return site.views.clear(NEW).and(Err(error));
         }

@@ -25,7 +25,15 @@ pub(super) struct Site<'a> {
     pub(super) parent: Anchor,
     pub(super) views: Anchor,
     pub(super) hashes: Hashes,
+    urgency: Urgency,
     _lock: fs::File,
+}
+
+/// Whether anybody waits for some work on the directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    Awaited,
+    Background,
 }
 
 /// Copy of a release among the views.
@@ -57,15 +65,31 @@ impl View {
 impl Directory {
     /// Opens the directory, and makes that of the views if necessary. Waits while a task or a command has it open.
     pub(super) fn site(&self) -> io::Result<Site<'_>> {
+        self.site_for(Urgency::Awaited)
+    }
+
+    /// Like [`Self::site`]. Work in the background interrupts no other.
+    pub(super) fn site_for(&self, urgency: Urgency) -> io::Result<Site<'_>> {
         let parent = Anchor::make(self.path.parent().unwrap_or(&self.path))?;
         let views = parent.own(&self.views, 0o755)?;
         let lock = Access::Private.kept_file(views.join(LOCK))?;
-        self.draft.interrupt(|| lock.lock())?;
-        Ok(Site { directory: self, parent, views, hashes: Hashes::default(), _lock: lock })
+        match urgency {
+            Urgency::Awaited => self.draft.interrupt(|| lock.lock())?,
+            Urgency::Background => lock.lock()?,
+        }
+        Ok(Site { directory: self, parent, views, hashes: Hashes::default(), urgency, _lock: lock })
     }
 }
 
 impl Site<'_> {
+    /// Fails if this is work in the background, and other work waits.
+    pub(super) fn give_way(&self) -> io::Result<()> {
+        match self.urgency == Urgency::Background && self.directory.draft.is_awaited() {
+            true => Err(io::ErrorKind::Interrupted.into()),
+            false => Ok(()),
+        }
+    }
+
     /// Returns the place of the directory itself, which may be a link.
     pub(super) fn place(&self) -> PathBuf {
         self.parent.join(self.directory.path.file_name().unwrap_or_default())

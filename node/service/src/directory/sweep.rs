@@ -5,15 +5,20 @@ use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::anchor::Anchor;
 use super::anchor::Changes as _;
 use super::home::{Reason, is_same_file};
 use super::record::{Content, Record, content_of, key, walk};
-use super::site::{LOCK, NEW_RECORD, Site, View};
+use super::site::{LOCK, NEW_RECORD, Site, Urgency, View};
 use super::switch::{LINKING, VIEWS_KEPT};
 use super::{CURRENT, Directory, NEW, OWN, database, step};
 use baton_host::store::tree_beside;
+
+/// Pause before each try to delete old views, in which other work gets the directory, and the number of tries.
+const TRY_AFTER: Duration = Duration::from_millis(100);
+const TRIES_MAX: usize = 100;
 
 /// Moment of a switch at which the views are tidied.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,17 +35,24 @@ impl Directory {
     /// Deletes the oldest views on a thread of its own. The next switch takes up what a crash leaves.
     pub(crate) fn delete_old_later(&self, tree: &Path) {
         let (directory, tree) = (self.clone(), tree.to_owned());
-        std::thread::spawn(move || directory.delete_old(&tree));
+        std::thread::spawn(move || {
+            (0..TRIES_MAX).any(|_| {
+                std::thread::sleep(TRY_AFTER);
+                directory.delete_old(&tree)
+            })
+        });
     }
 
-    /// Deletes the oldest views. `tree` is that of any release of the service.
-    pub(super) fn delete_old(&self, tree: &Path) {
+    /// Deletes the oldest views. `tree` is that of any release of the service. Returns false if it has given way to other work.
+    pub(super) fn delete_old(&self, tree: &Path) -> bool {
         if self.shown().is_some()
-            && let Ok(site) = self.site()
+            && let Ok(site) = self.site_for(Urgency::Background)
             && let Some(current) = site.current()
         {
             site.tidy(current, tree, Moment::Later);
+            return site.give_way().is_ok();
         }
+        true
     }
 }
 
@@ -69,6 +81,9 @@ impl Site<'_> {
                     Some(record) => self.delete(*view, &record),
                     None => Ok(()),
                 });
+            if self.give_way().is_err() {
+                break;
+            }
             self.warn(&format!("the earlier copy {} stays", view.number), done);
         }
         self.tell_kept(Reason::Edited, &edited);
@@ -120,6 +135,7 @@ impl Site<'_> {
         };
         let mut has_changed = false;
         walk(&top, Path::new(""), &mut |place, path, found| {
+            self.give_way()?;
             let content = self.hashes.of_found(place, found)?;
             if !self.may_go(&record, &path, &content) {
                 // A directory that has become a plain one has the file already.
@@ -180,6 +196,7 @@ impl Site<'_> {
 
     fn empty(&self, here: &Anchor, parent: &Path, record: &Record) -> io::Result<()> {
         for entry in here.entries()? {
+            self.give_way()?;
             let (name, found) = (entry.file_name(), entry.metadata()?);
             let (place, path) = (entry.path(), parent.join(&name));
             if found.is_dir() {

@@ -82,6 +82,26 @@ fn a_changed_file_is_newer_on_every_way_and_others_keep_their_time() {
 }
 
 #[test]
+fn the_deletion_of_an_old_view_gives_way_to_other_work_and_goes_on_after_it() {
+    let mut server = Server::new();
+    // Without the size of the release, a switch makes room first.
+    let manifest = Manifest::new(Params::SMALL, None, Vec::new()).unwrap();
+    server.directory = server.directory.with_manifest(Some(Arc::new(manifest)));
+    (1..=4).for_each(|number| server.show(number, Linking::Whole));
+    let (directory, tree) = (&server.directory, server.root.path().join("v4"));
+    directory.show(ReleaseId([5; 32]), &tree, Linking::Whole).unwrap();
+    let oldest = directory.views.join(directory.site().unwrap().list().unwrap()[0].name());
+    let pause = || std::thread::sleep(std::time::Duration::from_millis(300));
+    directory.draft.interrupt(|| {
+        directory.delete_old_later(&tree);
+        pause();
+        assert!(oldest.exists());
+    });
+    assert!(std::iter::repeat_with(pause).take(200).any(|()| !oldest.exists()));
+    assert_eq!(directory.notes.take().iter().find(|it| it.contains("earlier copy")), None);
+}
+
+#[test]
 fn a_manifest_names_the_same_content_as_a_file_and_an_edit_is_still_kept() {
     let mut server = Server::new();
     let chunks = vec![ChunkRef::of(b"logo")];
