@@ -2,16 +2,24 @@
 //!
 //! A portion names no path and no release. Its bytes get into a release only where a signed manifest has the same hashes.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::header::{ChunkRef, ReleaseSignature};
-use crate::id::{NodeId, ReleaseId, ServiceName};
+use crate::id::{ChunkHash, NodeId, ReleaseId, ServiceName};
 
 /// Bytes of all portions that a node holds: what a link of 10 Gbit/s carries in more than three seconds.
 pub const QUOTA_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 
 /// Most chunks of one portion.
 pub const CHUNKS_MAX: usize = 512;
+
+/// Fewest chunks of a portion. Single changes in a known file wait for the release, and the first chunks of a segment only seem new.
+const CHUNKS_MIN: usize = 12;
+
+/// Portions take at most one part in so many of the free space.
+const FREE_SHARE: u64 = 4;
 
 /// Least that a chunk counts against the quota, which thus also limits the memory for their list.
 const CHUNK_COSTS_BYTES: u32 = 16 * 1024;
@@ -38,6 +46,19 @@ impl Portion {
     pub fn cost(&self) -> u64 {
         self.chunks.iter().map(|it| u64::from(it.len.max(CHUNK_COSTS_BYTES))).sum()
     }
+
+    /// Returns whether a disk with `free` bytes takes the portion, beside those that it has `held` so far.
+    pub fn fits(&self, held: u64, free: u64) -> bool {
+        held + self.cost() <= free / FREE_SHARE
+    }
+}
+
+/// Returns the runs of new chunks that are worth a portion. `cuts` follow each other, with their offsets, and are `known` afterwards.
+pub fn runs<'a>(
+    known: &mut BTreeSet<ChunkHash>,
+    cuts: &'a [(u64, ChunkRef)],
+) -> Vec<&'a [(u64, ChunkRef)]> {
+    cuts.split(|(_, chunk)| !known.insert(chunk.hash)).filter(|it| it.len() >= CHUNKS_MIN).collect()
 }
 
 /// Encoded [`Portion`], with the signature of a publisher: see [`crate::trust::portion`].
@@ -75,4 +96,22 @@ pub enum PortionEvent {
     Ended(ServiceName),
     /// The chunks of a portion can be written.
     Reserved(ReleaseId, Portion),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_long_runs_of_new_chunks_travel_and_they_leave_three_quarters_of_a_disk_free() {
+        let cuts = Vec::from_iter((0..30).map(|it| (u64::from(it), ChunkRef::of(&[it]))));
+        let mut known = BTreeSet::from([cuts[11].1.hash]);
+        assert_eq!(runs(&mut known, &cuts), [&cuts[12..]]);
+        assert!(runs(&mut known, &cuts).is_empty());
+
+        let (seed, service, chunks) =
+            (NodeId([1; 32]), "web".parse().unwrap(), vec![ChunkRef::of(&[0; 50_000])]);
+        let portion = Portion { seed, service, base: None, file: 0, offset: 0, chunks };
+        assert!(portion.fits(50_000, 400_000) && !portion.fits(50_001, 400_000));
+    }
 }

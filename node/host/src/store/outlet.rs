@@ -1,4 +1,4 @@
-//! Choice of the chunks that leave as portions while a directory is packed.
+//! Portions that leave while a directory is packed.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::portion::{Portion, QUOTA_BYTES, SignedPortion};
+use baton_protocol::artifact::portion::{self, Portion, QUOTA_BYTES, SignedPortion};
 use baton_protocol::id::{ChunkHash, NodeId, ReleaseId, ServiceName};
 use baton_protocol::trust::credential::Signer;
 
@@ -19,9 +19,6 @@ pub(super) const LARGE_FILE_BYTES: u64 = 1024 * 1024;
 /// Bytes in such files from which a release has portions. Fewer are read in a fraction of a second.
 pub(super) const WORTH_FROM_BYTES: u64 =
     if cfg!(test) { LARGE_FILE_BYTES } else { 96 * 1024 * 1024 };
-
-/// Fewest chunks of a portion. Single changes in a known file wait for the release, and the first chunks of a segment only seem new.
-const CHUNKS_MIN: usize = 12;
 
 /// Way of portions to the mesh.
 #[derive(Clone, Copy)]
@@ -60,10 +57,8 @@ impl<'a> Portioner<'a> {
 
     /// Offers the new ones among chunks that follow each other in the copy of an `entry`, which is at `path`.
     pub fn offer(&self, entry: usize, path: &Path, cuts: &[(u64, ChunkRef)]) {
-        let mut known = locked(&self.known);
-        let runs = Vec::from_iter(cuts.split(|(_, chunk)| !known.insert(chunk.hash)));
-        drop(known);
-        for run in runs.into_iter().filter(|it| it.len() >= CHUNKS_MIN) {
+        let runs = portion::runs(&mut locked(&self.known), cuts);
+        for run in runs {
             let portion = Portion {
                 seed: self.outlet.seed,
                 service: self.service.clone(),

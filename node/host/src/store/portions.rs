@@ -21,9 +21,6 @@ use baton_files::error::{At, StoreError};
 /// Files with portions, all of which stay open.
 const FILES_MAX: usize = 128;
 
-/// Portions take at most one part in so many of the free space.
-const FREE_SHARE: u64 = 4;
-
 /// Portions in a store.
 #[derive(Debug, Default)]
 pub(super) struct Portions {
@@ -114,7 +111,7 @@ impl Store {
         let (free, mut all) = (self.free_bytes()?, locked(&self.portions.all));
         let held: u64 =
             all.files.values().flat_map(|it| &it.ranges).map(|(start, end)| end - start).sum();
-        if held + portion.cost() > free / FREE_SHARE {
+        if !portion.fits(held, free) {
             return Ok(false);
         }
         all.add(id, portion, || {
