@@ -31,12 +31,9 @@ const KNOWN_MAX: usize = 2 * HEADERS_MAX;
 /// that the next digest makes up for a lost list. If one of two nodes refuses a header, they differ permanently.
 const COMPARE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(900), Duration::from_secs(10));
 
-/// Maximum number of consecutive digests that are withheld from a neighbor that agrees.
-const SPARED: u32 = 1;
-
-/// The same for a node with many neighbors. Each of them still gets a digest every 3.6 s. Membership considers a node
-/// silent after 5 s.
-const SPARED_IN_CROWD: u32 = 2;
+/// Maximum number of consecutive digests that are withheld from a neighbor that agrees. It still gets one every 3.6 s, and
+/// membership considers a node silent after 5 s.
+const SPARED_MAX: u32 = 2;
 
 /// Difference for which a list was sent.
 #[derive(Clone, Copy, Debug)]
@@ -119,15 +116,14 @@ impl GossipNeighbor {
     }
 
     /// Returns whether the neighbor gets a digest this time. A neighbor with another digest or head always does. One
-    /// that agrees gets every other digest as a heartbeat, and in a `crowd` every third. In a crowd the log index is
+    /// that agrees gets every third digest as a heartbeat. In a `crowd` the log index is
     /// not compared, because the leader and all other neighbors report it too.
     pub(super) fn is_due(&mut self, ours: [u8; 32], head: Head, crowd: bool) -> bool {
         let same_log = match crowd {
             true => (self.head.term, self.head.leader) == (head.term, head.leader),
             false => self.head == head,
         };
-        let most = if crowd { SPARED_IN_CROWD } else { SPARED };
-        let spared = self.digest == Some(ours) && same_log && self.spared < most;
+        let spared = self.digest == Some(ours) && same_log && self.spared < SPARED_MAX;
         self.spared = if spared { self.spared + 1 } else { 0 };
         !spared
     }

@@ -60,7 +60,7 @@ fn a_header_is_everywhere_within_seconds_though_a_fifth_of_all_messages_is_lost(
 }
 
 #[test]
-fn where_nothing_happens_a_neighbor_hears_a_digest_every_two_seconds_and_nothing_else() {
+fn where_nothing_happens_a_neighbor_hears_a_digest_every_three_seconds_and_nothing_else() {
     let mut net = Net::linked(20, 2);
     net.feed(0, Input::Publish(release("web", 1, 1)));
     net.run(10 * SECOND);
@@ -69,8 +69,8 @@ fn where_nothing_happens_a_neighbor_hears_a_digest_every_two_seconds_and_nothing
     let digests = net.sent("digest");
     let all: usize = net.hosts.iter().flat_map(|host| host.sent.values()).sum();
     assert_eq!(all, digests, "only digests");
-    // 19 neighbors each, one digest every 2.0 to 2.4 s.
-    assert!((20 * 19 * 25..=20 * 19 * 30).contains(&digests), "{digests}");
+    // 19 neighbors each, one digest every 3.0 to 3.6 s.
+    assert!((20 * 19 * 16..=20 * 19 * 20).contains(&digests), "{digests}");
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_neighbor_that_says_something_else_hears_a_digest_each_second() {
     };
     let agreed = digests(super::header_store::HeaderStore::new().digest());
     let differ = digests([9; 32]);
-    assert!((25..=30).contains(&agreed) && (50..=60).contains(&differ), "{agreed} {differ}");
+    assert!((16..=20).contains(&agreed) && (50..=60).contains(&differ), "{agreed} {differ}");
 }
 
 #[test]
