@@ -31,6 +31,22 @@ pub(crate) struct Silence {
 }
 
 impl Silence {
+    /// Notes whether a leader passes the balancer over. A server can hear of that before the next tick of the balancer.
+    pub(super) fn follow_leaders(&mut self, now: Instant, hosts: &[SimulatedHost]) {
+        let lacks_reading = |it: &SimulatedHost| {
+            let leader = it
+                .daemon
+                .as_ref()
+                .and_then(|node| Some((node.coordinator()?.evidence(), node.fleet())));
+            leader.is_some_and(|(evidence, fleet)| {
+                goes_back(fleet) && !evidence.passed_over(it.local(now), fleet, &group()).is_empty()
+            })
+        };
+        if hosts.iter().any(lacks_reading) {
+            self.passed_over = Some(now);
+        }
+    }
+
     /// Whether a holder may close its permit although the balancer has not sent to it.
     pub(super) fn excuses(&self, now: Instant) -> bool {
         self.passed_over.is_some_and(|it| now.since(it) <= ACTS_WITHIN)
@@ -51,18 +67,7 @@ pub(crate) fn follow(world: &mut World) {
     {
         silence.justified = fleet.applied();
     }
-    let lacks_reading = |it: &SimulatedHost| {
-        let leader = it
-            .daemon
-            .as_ref()
-            .and_then(|node| Some((node.coordinator()?.evidence(), node.fleet())));
-        leader.is_some_and(|(evidence, fleet)| {
-            goes_back(fleet) && !evidence.passed_over(it.local(now), fleet, &name).is_empty()
-        })
-    };
-    if world.hosts.iter().any(lacks_reading) {
-        silence.passed_over = Some(now);
-    }
+    silence.follow_leaders(now, &world.hosts);
 }
 
 /// Whether a server has got a permit for a restart that nothing justifies. A cap that admits all servers at once needs no reading.

@@ -43,6 +43,7 @@ impl Judge {
         if self.sampled {
             return self.follow_permits(now, daemon);
         }
+        self.silence.follow_leaders(now, &hosts[host..=host]);
         if let Some(daemon) = daemon
             && daemon.fleet().applied() > self.newest.applied()
         {
