@@ -16,6 +16,7 @@ mod listing;
 pub mod monitor;
 pub mod net;
 mod own_nginx;
+pub mod patience;
 pub mod preparation;
 pub mod reload;
 pub mod server;

@@ -3,7 +3,6 @@
 pub mod causes;
 pub mod data;
 pub mod groups;
-mod patience;
 pub mod rollout;
 #[cfg(test)]
 pub mod samples;

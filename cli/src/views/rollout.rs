@@ -10,6 +10,7 @@ use baton_api::view::{
     GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState, first_line, span,
 };
 use baton_node::deploy::wait::wait;
+use baton_node::patience::Patience;
 use baton_protocol::agent::report::{WAITS_FOR_CONNECTIONS, left_open_in_words};
 use baton_protocol::fleet::switch::SwitchStep;
 use baton_protocol::id::GroupName;
@@ -20,7 +21,6 @@ use crate::output::{Format, done, in_one_line, or_dash, print_line};
 use crate::progress::bar;
 use crate::views::causes::Causes;
 use crate::views::gate_in_words;
-use crate::views::patience::Patience;
 
 /// Pause between two lines about the traffic.
 const TRAFFIC_EVERY: Duration = Duration::from_secs(15);
@@ -205,14 +205,19 @@ fn headline(view: &RolloutView) -> String {
     format!("{}{stage}{left}{watch}{reason}{spread}{task}{gates} {}", view.phase, moving.join(", "))
 }
 
-/// Names the work that a rollout waits for: a task, the servers with a permit, or the transfer.
+/// Names the work that a rollout waits for. One that is held up has given its reason already.
 fn awaited(view: &RolloutView) -> Option<String> {
     let task =
         view.tasks.iter().find_map(|it| Some(format!("task {} on {}", it.name, it.node.as_ref()?)));
-    let holders =
-        Vec::from_iter(view.nodes.iter().filter(|it| it.permit.is_some()).map(node_in_words));
-    let holders = (!holders.is_empty()).then(|| holders.join(", "));
-    task.or(holders).or(view.spread.map(|it| it.to_string())).filter(|_| !view.over)
+    let holders = Vec::from_iter(
+        view.nodes.iter().filter(|it| it.permit.is_some()).map(|it| it.name.as_str()),
+    );
+    let turn = (!holders.is_empty()).then(|| format!("the turn of {}", holders.join(", ")));
+    let soak = view.soak_left_seconds.map(|it| format!("the soak, with {} left", span(it)));
+    let watch = view.watch_left_seconds.map(|it| format!("the watch, with {} left", span(it)));
+    let step = task.or(turn).or(soak).or(watch).or(view.spread.map(|it| it.to_string()));
+    let goes_on = !view.over && !matches!(view.phase, RolloutState::Blocked | RolloutState::Paused);
+    goes_on.then(|| step.unwrap_or_else(|| "waiting for the servers".to_owned()))
 }
 
 /// Describes the traffic of each version in one line, if there is anything to tell.

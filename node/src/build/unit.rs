@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::guard::unit_of;
 use super::journal::Journal;
+use crate::patience::naming;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::systemctl::escaped;
@@ -122,7 +123,8 @@ pub(super) async fn run(
                 caller.console.warn(&line);
                 journal.write(&line);
             };
-            let mut shown = pin!(show(print, output, &mut lines));
+            let mut shown =
+                pin!(naming(caller, "the build's command", show(print, output, &mut lines)));
             tokio::select! {
                 () = &mut shown => running.wait().await,
                 ended = running.wait() => {

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use baton_protocol::artifact::build::BuildRecord;
 use baton_protocol::id::{ServiceName, Version};
 
+use crate::patience::Patience;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::request::SeedRequest;
@@ -16,7 +17,7 @@ use baton_source::Source;
 /// Interval at which the progress of packing is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Makes a release of a source, and shows the progress: as a bar on a terminal, and elsewhere as one line if packing takes longer
+/// Makes a release of a source, and shows the progress: as a bar on a terminal, and elsewhere as lines if packing takes longer
 /// than a moment.
 pub async fn seed(
     caller: &Caller,
@@ -41,6 +42,7 @@ pub(super) async fn seed_built(
     let client = &caller.client;
     let mut seeding = pin!(client.seed(&request));
     let (meter, mut is_told) = (caller.console.meter(), false);
+    let mut patience = Patience::new(Instant::now());
     loop {
         tokio::select! {
             seeded = &mut seeding => return seeded,
@@ -54,6 +56,8 @@ pub(super) async fn seed_built(
                     meter.show(seed.files_done, seed.files, &label);
                 } else if !std::mem::replace(&mut is_told, true) {
                     caller.tell(|| format!("packing {} files, {size}", seed.files));
+                } else if let Some(line) = patience.line(Instant::now(), "packing") {
+                    caller.tell(|| format!("{line}, {} of {size}", bytes(seed.bytes_done)));
                 }
             }
         }

@@ -121,10 +121,13 @@ fn before(last: &RolloutView, past: &[PastRollout]) -> Result<String, Failed> {
         return Ok(version.clone());
     }
     if last.previous.is_some() && !last.back && !last.restart {
+        let RolloutView { group, version, .. } = last;
+        let state = match last.phase {
+            RolloutState::Aborted => format!("the rollback of {group} to {version} was aborted"),
+            _ => format!("{group} has gone back to {version} already"),
+        };
         return Err(Failed::refused(format!(
-            "{group} has gone back to {version} already. To choose another version: baton rollback -g {group} --to VERSION",
-            group = last.group,
-            version = last.version
+            "{state}. To choose another version: baton rollback -g {group} --to VERSION"
         )));
     }
     let (group, present) = (&last.group, last.previous.as_ref().unwrap_or(&last.version));

@@ -1,6 +1,8 @@
-//! Lines about a step of a rollout that takes long, for output without a progress bar.
+//! Lines about a step of a deployment that takes long, for output without a progress bar.
 
 use std::time::{Duration, Instant};
+
+use baton_api::caller::Caller;
 
 /// Time after which a step is named, and the limits of the growing pause between further lines.
 const NAMED_AFTER: Duration = Duration::from_secs(2);
@@ -14,6 +16,7 @@ pub struct Patience {
 }
 
 impl Patience {
+    /// Starts the clock.
     pub fn new(now: Instant) -> Self {
         Self { begun: now, next_line: now + NAMED_AFTER }
     }
@@ -25,6 +28,19 @@ impl Patience {
             self.next_line = now + taken.clamp(PAUSE_MIN, PAUSE_MAX);
             format!("{step}: {} s so far", taken.as_secs())
         })
+    }
+}
+
+/// Waits for some work, and names it while it lasts.
+pub(crate) async fn naming<T>(caller: &Caller, step: &str, work: impl Future<Output = T>) -> T {
+    let (mut work, mut patience) = (std::pin::pin!(work), Patience::new(Instant::now()));
+    loop {
+        if let Ok(done) = tokio::time::timeout_at(patience.next_line.into(), &mut work).await {
+            return done;
+        }
+        if let Some(line) = patience.line(Instant::now(), step) {
+            caller.tell(|| line);
+        }
     }
 }
 
