@@ -150,12 +150,13 @@ impl RolloutEvaluation<'_> {
             && self.rollout.may_start()
             && self.soak_left(progress).is_none_or(|it| it.is_zero())
             && self.watch_left(progress).is_none();
-        // Without old servers beside it, the release cannot be told from an outage that has begun at the same time. One server with two
-        // slots never has any, and its way back costs no request.
+        // Without old servers beside it, the release cannot be told from an outage that has begun at the same time. Blue-green and one
+        // server with two slots have none for long enough, and their way back costs no request.
         let has_slots =
             |node| self.group.members.get(&node).is_some_and(|it| it.ports.side_by_side.is_some());
         let is_sole = self.group.counted().count() == 1 && self.group.counted().all(has_slots);
-        let needs_no_proof = is_sole || !self.group.policy.watch.is_zero();
+        let needs_no_proof =
+            is_sole || self.rollout.has_switched() || !self.group.policy.watch.is_zero();
         let is_worse = compared.certainty() == Certainty::Worse;
         if compared.is_proven(is_expired) || (needs_no_proof && (is_worse || is_expired)) {
             let repeat = if self.rollout.is_of_settings() { "repeat the change" } else { "deploy" };

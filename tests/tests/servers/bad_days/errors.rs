@@ -147,11 +147,7 @@ fn green_that_fails_its_users_is_not_done() {
     shop.deploy("v2", "FAILS = 1", "--no-wait", 0);
     let ended = shop.0["web1"].shell("baton rollout show --wait 2>&1");
     assert!(ended.stdout.contains("v2 has failed"), "{ended:?}");
-    // The rollout waits and then pauses if blue has left before the errors are certain, because an outage could then be their cause.
-    if ended.code != 3 {
-        assert!(ended.code(4).stdout.contains("baton rollback -g web"));
-        shop.baton("rollback", 0);
-    }
+    ended.code(3);
     let served = users.finish();
     println!("{} of {} requests failed", served.failed, served.requests);
     assert_eq!(balancer.output("for n in 1 2 3; do curl -s localhost; done"), "v1v1v1");
