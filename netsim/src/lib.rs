@@ -105,7 +105,8 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::StaleSettingsStay => return scenario!("missed-secret.toml"),
         Mutant::StaleServes => return scenario!("rollback-past-the-dead.toml"),
         Mutant::TooManyAbsent | Mutant::AbsentWhileUsed => return scenario!("absent-servers.toml"),
-        Mutant::AnyRolloutReplaced => (5, false),
+        Mutant::AnyRolloutReplaced => (6, false),
+        Mutant::OldEvidence => (9, false),
         _ => (20, false),
     };
     Options { hosts, two_slots, ..Options::default() }
