@@ -160,7 +160,7 @@ fn dependencies_are_installed_once_for_each_lock_file_and_no_build_changes_them_
     laptop.put_in_project("baton.toml", WITH_INSTALL);
     say(
         laptop,
-        "baton group create web --servers web1,web2 --port 8000 && baton group set web --min-healthy 200ms",
+        "baton group create web --servers web1,web2 --port 8000 --persist media --separate-files && baton group set web --min-healthy 200ms",
         0,
     );
     assert_has(&say(laptop, "baton deploy", 2), &["none of the files in build.install_from"]);
