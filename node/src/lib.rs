@@ -16,7 +16,6 @@ mod listing;
 pub mod monitor;
 pub mod net;
 mod own_nginx;
-pub mod patience;
 pub mod preparation;
 pub mod reload;
 pub mod server;

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use baton_api::caller::{Caller, RolloutReport};
+use baton_api::caller::{Caller, Patience, RolloutReport};
 use baton_api::exit::{Exit, Outcome};
 use baton_api::request::Accepted;
 use baton_api::view::{
     GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState, first_line, span,
 };
 use baton_node::deploy::wait::wait;
-use baton_node::patience::Patience;
 use baton_protocol::agent::report::{WAITS_FOR_CONNECTIONS, left_open_in_words};
 use baton_protocol::fleet::switch::SwitchStep;
 use baton_protocol::id::GroupName;

@@ -14,7 +14,6 @@ use tokio::time::timeout;
 
 use super::guard::unit_of;
 use super::journal::Journal;
-use crate::patience::naming;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::systemctl::escaped;
@@ -124,7 +123,7 @@ pub(super) async fn run(
                 journal.write(&line);
             };
             let mut shown =
-                pin!(naming(caller, "the build's command", show(print, output, &mut lines)));
+                pin!(caller.await_step("the build's command", show(print, output, &mut lines)));
             tokio::select! {
                 () = &mut shown => running.wait().await,
                 ended = running.wait() => {

@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 use baton_protocol::artifact::build::BuildRecord;
 use baton_protocol::id::{ServiceName, Version};
 
-use crate::patience::Patience;
-use baton_api::caller::Caller;
+use baton_api::caller::{Caller, Patience};
 use baton_api::exit::Failed;
 use baton_api::request::SeedRequest;
 use baton_api::view::{SeededView, bytes};

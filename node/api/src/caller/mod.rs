@@ -12,6 +12,7 @@ use std::sync::Arc;
 use crate::client::Client;
 
 pub use console::{Console, Meter, RolloutReport};
+pub use step::Patience;
 
 /// Command of a person, as the code that works for it sees it. Cheap to clone.
 #[derive(Clone)]
