@@ -20,6 +20,7 @@ mod joining;
 mod lives;
 mod maintenance;
 mod other_balancers;
+mod progress;
 mod remote;
 mod repositories;
 mod rollouts;

@@ -23,6 +23,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::find_release;
+use crate::command_names::with_todays_names;
 use crate::wall_clock::since_1970;
 use baton_files::paths::is_database;
 
@@ -258,7 +259,7 @@ pub fn plan(
         is_provisional: false,
         conflict: fleet
             .rollout_in_the_way(group, release)
-            .map(|active| active.conflict().to_string()),
+            .map(|active| with_todays_names(active.conflict())),
         share_obstacle: None,
         deleted: release.and_then(|release| deleted(this, now, group, release)),
         frozen: window
@@ -515,7 +516,7 @@ fn obstacles(
             .filter(|_| !goes_back || fleet.level() < Level::FIFTH),
     );
     obstacles.extend(unmeasurable_gate(this, now, name, group));
-    obstacles
+    obstacles.iter().map(with_todays_names).collect()
 }
 
 /// Returns why the log would refuse the rollout now, apart from a freeze window.
