@@ -119,7 +119,7 @@ fn apply(
     let (release, result) = match command {
         StoreCommand::Begin { header } => {
             let release = header.id();
-            match with_room(store, || store.begin(&header)) {
+            match store.with_room(|| store.begin(&header)) {
                 Ok(Begun::Staged) if store.header(release).is_ok_and(|it| it != header) => {
                     let contents = store
                         .set_signatures(release, header.signatures.clone())
@@ -138,7 +138,7 @@ fn apply(
             }
         }
         StoreCommand::Prepare { release } => {
-            (release, with_room(store, || prepare(store, engines, release)))
+            (release, store.with_room(|| prepare(store, engines, release)))
         }
         StoreCommand::Seal { release } => {
             let sealed = store.seal(release).map(|()| engines.load(store, release));
@@ -177,14 +177,6 @@ fn retire(store: &Arc<Store>, keep: &BTreeSet<ReleaseId>) {
         let store = Arc::clone(store);
         std::thread::spawn(move || store.purge().inspect_err(warn));
     }
-}
-
-/// Does some work. If the disk is full, does it once more when the removed releases are gone.
-fn with_room<T>(store: &Store, work: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
-    work().or_else(|error| match error.missing_bytes() {
-        Some(_) => store.purge().and_then(|()| work()),
-        None => Err(error),
-    })
 }
 
 fn failed(release: ReleaseId, error: &StoreError) -> StoreEvent {

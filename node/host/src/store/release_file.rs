@@ -222,14 +222,16 @@ impl Store {
         has_unit: bool,
     ) -> Result<bool, StoreError> {
         let release = signed.id();
-        let Begun::Partial { pieces } = self.begin(signed)? else { return Ok(true) };
+        let Begun::Partial { pieces } = self.with_room(|| self.begin(signed))? else {
+            return Ok(true);
+        };
         for (index, piece) in (0..).zip(file.header.manifest.clone()) {
             let bytes = file.read(piece.len)?;
             if !pieces.contains(index) {
                 self.write_manifest_piece(release, index, &bytes)?;
             }
         }
-        let prepared = self.prepare(release)?;
+        let prepared = self.with_room(|| self.prepare(release))?;
         check_service(&file.path, prepared.manifest.service(), has_unit)?;
         let included = file.read_included()?;
         for (index, chunk) in (0..).zip(prepared.manifest.unique_chunks()) {

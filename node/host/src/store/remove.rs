@@ -64,6 +64,17 @@ impl Store {
             .try_for_each(|dir| disk::remove_tree(&dir))
     }
 
+    /// Does some work. If the disk is full, does it once more when the files of retired releases are gone.
+    ///
+    /// # Errors
+    /// Those of the work, and of [`Self::purge`].
+    pub fn with_room<T>(&self, work: impl Fn() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        work().or_else(|error| match error.missing_bytes() {
+            Some(_) => self.purge().and_then(|()| work()),
+            None => Err(error),
+        })
+    }
+
     /// Lets the next [`Self::retain`] remove a release that was packed here, and then refused.
     pub fn forget_packed(&self, release: ReleaseId) {
         self.state().unheard.remove(&release);
@@ -123,5 +134,28 @@ impl Store {
         let links = entries(&self.layout.currents())?;
         let target = |link: &Path| Layout::release_of_link(&fs::read_link(link).ok()?);
         Ok(links.iter().filter_map(|link| target(link)).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use baton_protocol::baton_toml::service::LEAST_FILE;
+
+    use super::super::tests::{pack, temp, write};
+    use super::*;
+
+    #[test]
+    fn work_that_finds_the_disk_full_gets_the_room_of_retired_releases() {
+        let (source, data) = (temp(), temp());
+        write(source.path(), "baton.toml", LEAST_FILE.as_bytes(), 0o644);
+        let store = Store::open(data.path()).unwrap();
+        store.forget_packed(pack(&store, source.path(), "v1", 1).id);
+        store.retire(&BTreeSet::new()).unwrap();
+        let work = || match entries(&store.layout.trash())?.is_empty() {
+            true => Ok(()),
+            false => Err(StoreError::NoSpace { path: data.path().into(), needed: 1, available: 0 }),
+        };
+        assert!(work().is_err());
+        store.with_room(work).unwrap();
     }
 }
