@@ -36,10 +36,16 @@ impl Directory {
     pub(crate) fn delete_old_later(&self, tree: &Path) {
         let (directory, tree) = (self.clone(), tree.to_owned());
         std::thread::spawn(move || {
-            (0..TRIES_MAX).any(|_| {
+            let has_ended = (0..TRIES_MAX).any(|_| {
                 std::thread::sleep(TRY_AFTER);
                 directory.delete_old(&tree)
-            })
+            });
+            if !has_ended {
+                tracing::warn!(
+                    directory = %directory.path.display(),
+                    "the directory is busy, so its oldest copy stays until the next deployment"
+                );
+            }
         });
     }
 
