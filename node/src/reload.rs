@@ -11,7 +11,7 @@ use baton_host::config::Config;
 use baton_service::kind::Init;
 use baton_service::services::{groups_of, lost_slot};
 
-/// Pause between two looks at the definitions in the log.
+/// Shortest pause between two looks at the definitions in the log.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Pause after definitions could not be applied.
@@ -64,7 +64,9 @@ impl Reloader {
     /// Keeps the stored definitions equal to those in the log, and reloads once they change a group of this node.
     pub(crate) async fn follow_definitions(self) {
         let (mut sources, data_dir) = (self.present.sources.clone(), &self.present.data_dir);
-        loop {
+        let mut log = self.node.applied.clone();
+        log.mark_changed();
+        while log.changed().await.is_ok() {
             tokio::time::sleep(LOOK_EVERY).await;
             let known = sources.clone();
             // An old state of the log may lack a group whose service runs.
@@ -97,6 +99,7 @@ impl Reloader {
                 );
             }
             tokio::time::sleep(RETRY_AFTER).await;
+            log.mark_changed();
         }
     }
 }

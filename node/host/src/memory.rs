@@ -1,8 +1,26 @@
-//! Memory that a daemon has needed for its start or a deployment, and does not need while it is idle.
+//! Memory that a daemon has needed for its start, a deployment or a command, and does not need while it is idle.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Whether code that an idle daemon does not need may have run since the program was unmapped.
+static HAS_WORKED: AtomicBool = AtomicBool::new(false);
+
+/// Notes that the daemon does more than an idle one.
+pub fn note_work() {
+    HAS_WORKED.store(true, Ordering::Relaxed);
+}
+
+/// Returns the memory that earlier work has needed.
+pub fn give_back() {
+    give_back_heap();
+    if HAS_WORKED.swap(false, Ordering::Relaxed) {
+        unmap_program();
+    }
+}
 
 /// Returns freed memory to the system. glibc would keep most of it for the life of the process.
 #[allow(unsafe_code)] // no crate wraps malloc_trim(3)
-pub fn give_back_heap() {
+fn give_back_heap() {
     // SAFETY: the call takes no pointer, and locks the allocator itself.
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     unsafe {
@@ -13,7 +31,7 @@ pub fn give_back_heap() {
 /// Unmaps the code and the constants of this program. The kernel maps 64 KiB around each page that is used once, which soon adds up
 /// to most of the file. The pages stay in the page cache, and each is mapped again at its next use.
 #[allow(unsafe_code)] // no crate wraps dl_iterate_phdr(3)
-pub fn unmap_program() {
+fn unmap_program() {
     // SAFETY: the function takes no data of its own.
     #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
     unsafe {

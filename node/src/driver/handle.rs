@@ -9,12 +9,12 @@ use baton_protocol::agent::gates::GateResult;
 use baton_protocol::artifact::build::BuildRecord;
 use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::origin::Origin;
-use baton_protocol::id::{GateName, GroupName, NodeId, ServiceName, Version};
+use baton_protocol::id::{GateName, GroupName, LogIndex, NodeId, ServiceName, Version};
 use baton_protocol::node::{Answer, Failure, Input, Node, Operation};
 use baton_protocol::time::Instant;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::contact::Contact;
 use super::packing::Packing;
@@ -101,6 +101,8 @@ pub enum SeedError {
 #[derive(Clone)]
 pub struct NodeHandle {
     pub(super) requests: mpsc::Sender<Request>,
+    /// Last entry of the log that the node has applied; `None` while its log may be old.
+    pub(crate) applied: watch::Receiver<Option<LogIndex>>,
     pub(crate) data_dir: PathBuf,
     pub(super) services: Arc<Services>,
     pub(super) packing: Packing,

@@ -152,7 +152,9 @@ pub async fn start(
     let services =
         Services::new(&config, groups, Arc::clone(&store), shim, agent_check, identity.key.seed());
     let services = Arc::new(services);
+    let (tell_applied, applied) = watch::channel(None);
     let handle = NodeHandle {
+        applied,
         requests,
         data_dir: config.data_dir.clone(),
         services: Arc::clone(&services),
@@ -182,7 +184,7 @@ pub async fn start(
         reloads: false,
         hurry,
         hurried_at: LogIndex::default(),
-        tidied_at: LogIndex::default(),
+        tell_applied,
         disk_warn_at: clock::now(),
         config,
         node,
@@ -311,8 +313,8 @@ struct Driver {
     /// Signal for the reader of HAProxy, and the last entry of the log for which it was considered.
     hurry: Arc<Notify>,
     hurried_at: LogIndex,
-    /// Last entry of the log at which the pages of the program were unmapped.
-    tidied_at: LogIndex,
+    /// Sender of [`NodeHandle::applied`].
+    tell_applied: watch::Sender<Option<LogIndex>>,
 }
 
 impl Drop for Driver {
@@ -343,6 +345,7 @@ impl Driver {
         while !self.must_restart {
             self.follow_boot();
             self.follow_permits();
+            self.follow_log();
             let wake = self.sleep();
             tokio::select! {
                 biased;
@@ -399,11 +402,15 @@ impl Driver {
             && self.node.agent().library().fetching().next().is_none()
             && self.uploads.rest()
         {
-            tokio::task::spawn_blocking(memory::give_back_heap);
-            let applied = self.node.fleet().applied();
-            if std::mem::replace(&mut self.tidied_at, applied) != applied {
-                tokio::task::spawn_blocking(memory::unmap_program);
-            }
+            tokio::task::spawn_blocking(memory::give_back);
+        }
+    }
+
+    /// Wakes the tasks that wait for new entries of the log.
+    fn follow_log(&self) {
+        let applied = self.node.agent().has_current_log().then(|| self.node.fleet().applied());
+        if self.tell_applied.send_if_modified(|it| std::mem::replace(it, applied) != applied) {
+            memory::note_work();
         }
     }
 

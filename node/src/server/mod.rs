@@ -18,6 +18,7 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use axum::extract::FromRef;
+use axum::serve::ListenerExt as _;
 use rustix::fs::Mode;
 use tokio::net::UnixListener;
 
@@ -80,7 +81,8 @@ pub(crate) fn serve(
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(refused(error)),
         _ => {}
     }
-    let listener = bind_for_owner(&socket).map_err(refused)?;
+    let listener =
+        bind_for_owner(&socket).map_err(refused)?.tap_io(|_| baton_host::memory::note_work());
     let routes = routes::all().calls.serve(served, "there is no such path");
     Ok(async move { axum::serve(listener, routes).await.map_err(ApiError::Ended) })
 }
