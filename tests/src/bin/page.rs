@@ -24,6 +24,9 @@ const CORE_SHARE_MAX: f64 = 0.1;
 /// Nodes that join at the same time.
 const BATCH: usize = 25;
 
+/// Priority of the daemons that cannot be reached.
+const NICENESS: i32 = 19;
+
 /// Measure the cost of the web page in a large mesh.
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -31,7 +34,7 @@ struct Arguments {
     #[arg(long, default_value_t = 500)]
     nodes: usize,
     /// Number of members whose daemons keep running. Their services change every eight seconds.
-    #[arg(long, default_value_t = 300)]
+    #[arg(long, default_value_t = 200)]
     running: usize,
     /// Duration of each measurement in seconds.
     #[arg(long, default_value_t = 20)]
@@ -45,6 +48,8 @@ fn main() -> ExitCode {
         mesh.add_keys(at, &format!("web_listen = '127.0.0.1:{port}'\nweb_sign_in = false"))
     });
     mesh.deploy_as("v1", "calm");
+    // Later daemons inherit this priority. As their equals, the voters would miss heartbeats at each batch, and elect without end.
+    rustix::process::setpriority_process(None, NICENESS).unwrap();
     while mesh.nodes.len() < ports.len() + nodes - running {
         let before = mesh.nodes.len();
         grow(&mut mesh, (before + BATCH).min(ports.len() + nodes - running));
@@ -67,7 +72,13 @@ fn main() -> ExitCode {
             without * 100.0,
             changed / seconds
         );
-        is_good &= with * nodes as f64 / (running as f64) < CORE_SHARE_MAX;
+        let scaled = with * nodes as f64 / running as f64;
+        println!(
+            "  scaled to all members: {:.1} %, with a limit of {:.0} %",
+            scaled * 100.0,
+            CORE_SHARE_MAX * 100.0
+        );
+        is_good &= scaled < CORE_SHARE_MAX;
     }
     if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -85,14 +96,16 @@ fn grow(mesh: &mut Mesh, nodes: usize) {
         run(Command::new("cp").arg("-a").arg(&releases).arg(dir)).code(0);
     };
     while mesh.nodes.len() < nodes {
+        let mut serving = mesh.nodes.len() as u64;
         mesh.renew_token(0, &[]);
         (0..BATCH.min(nodes - mesh.nodes.len())).for_each(|_| _ = mesh.grow_with(hide));
-        let count = mesh.nodes.len();
-        wait("new servers serve", || {
-            std::thread::sleep(Duration::from_secs(1));
-            (mesh.json(0, "status")?["groups"][0]["counted"] == count).then_some(())
-        });
-        eprintln!("{count} nodes");
+        while serving < mesh.nodes.len() as u64 {
+            serving = wait("a further server serves", || {
+                std::thread::sleep(Duration::from_secs(1));
+                mesh.json(0, "status")?["groups"][0]["counted"].as_u64().filter(|it| *it > serving)
+            });
+        }
+        eprintln!("{serving} nodes");
     }
 }
 

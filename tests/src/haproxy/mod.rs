@@ -8,6 +8,8 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use rustix::process::{Pid, setpriority_process};
+
 use crate::mesh::{Mesh, Node, wait};
 use crate::ports::free_port;
 use crate::programs::installed;
@@ -24,6 +26,10 @@ pub struct Haproxy {
     log: log::Log,
     process: Option<Child>,
 }
+
+/// Priority of HAProxy, which only root can give. Its one thread shares the cores with a thread for each open request and each probed
+/// port. As their equal, it would get less time with every request that waits for it.
+const NICENESS: i32 = -15;
 
 /// Returns the path of HAProxy. Skips the calling test if it is not installed.
 pub fn find() -> Option<PathBuf> {
@@ -77,7 +83,12 @@ impl Haproxy {
         let mut command = Command::new(program);
         command.arg("-db").arg("-f").arg(&self.config);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(out);
-        self.process = Some(command.spawn().unwrap());
+        let process = self.process.insert(command.spawn().unwrap());
+        if let Err(error) = setpriority_process(Some(Pid::from_child(process)), NICENESS) {
+            eprintln!(
+                "HAProxy has no priority, so requests may time out on a busy machine: {error}"
+            );
+        }
     }
 
     /// Stops HAProxy, and starts `program` with the current configuration.
