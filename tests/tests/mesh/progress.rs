@@ -1,4 +1,4 @@
-//! What people read while a deployment takes long.
+//! Output of commands while a deployment takes long.
 
 use std::fs::{self, File};
 
