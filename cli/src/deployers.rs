@@ -24,13 +24,25 @@ pub async fn notice(shared: &Shared) -> Option<Notice> {
     Some(Notice { level: Level::Advice, text: advice(deployers.only()?, other, other) })
 }
 
-/// Offers a key to one of these servers. Whoever has that key can run code on all servers, so only a person's answer gives it: a
-/// command that is `unattended` prints the advice.
+/// Asks whether a new machine is to get a key, if only one server has one. Whoever has that key can run code on all servers, so only
+/// a person's answer gives it, and a command that is `unattended` does not ask.
+pub async fn ask(shared: &Shared, mesh: &Mesh, host: &str, unattended: bool) -> bool {
+    if unattended || shared.output == Format::Json {
+        return false;
+    }
+    let Ok(deployers) = mesh.take::<Deployers>(Step::Deployers).await else { return false };
+    let name = crate::ssh::without_user(host);
+    deployers.only().filter(|only| *only != name).is_some_and(|only| {
+        is_accepted(&format!("Only {only} has a key to deploy. Give one to {name}? Root there can then deploy to all servers."))
+    })
+}
+
+/// Gives that key to the first of the `new` servers if the person has agreed, and prints the advice otherwise.
 pub async fn offer(
     shared: &Shared,
     mesh: &Mesh,
     new: &[Server],
-    unattended: bool,
+    is_agreed: bool,
 ) -> Result<(), Failed> {
     let Ok(deployers) = mesh.take::<Deployers>(Step::Deployers).await else { return Ok(()) };
     let candidate = new.iter().find(|it| deployers.without_key.contains(&it.name));
@@ -39,10 +51,7 @@ pub async fn offer(
     else {
         return Ok(());
     };
-    let question = format!(
-        "Only {only} has a key to deploy. Give one to {name}? Root there can then deploy to all servers."
-    );
-    if unattended || shared.output == Format::Json || !is_accepted(&question) {
+    if !is_agreed || new.first().is_some_and(|first| first.name != *name) {
         shared.tell(|| advice(only, name, &server.host));
         return Ok(());
     }

@@ -33,12 +33,17 @@ mod views;
 
 use std::process::ExitCode;
 
+use baton_service::container::rescue;
+
 /// Runs the program.
 pub fn main() -> ExitCode {
     // The shim is this program, too. It must stay small, so it runs before anything else is set up.
-    let mut arguments = std::env::args_os().skip(1);
+    let mut arguments = std::env::args_os().skip(1).peekable();
     if baton_host::kernel::CAN_SERVE && arguments.next().is_some_and(|first| first == "shim") {
-        return baton_service::shim::main(arguments);
+        return match arguments.next_if(|word| word == rescue::COMMAND) {
+            Some(_) => rescue::main(arguments),
+            None => baton_service::shim::main(arguments),
+        };
     }
     cli::run()
 }

@@ -1,5 +1,6 @@
 //! Preparation of servers for a group, by the person's own `ssh` and `sudo`: one plan for all, one question, and then the changes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use baton_api::exit::Failed;
@@ -16,6 +17,7 @@ use crate::laptop::relay;
 use crate::output::{is_affirmed, printable, tell_line};
 use crate::ssh::Remote;
 use crate::ssh::mesh::{Mesh, Step};
+use crate::ssh::setup::Connected;
 use crate::value::named;
 
 /// Number of servers that work at the same time.
@@ -101,65 +103,124 @@ pub async fn model(shared: &Shared, group: &GroupName, server: &str) -> Result<M
     enter(shared, server).await?.take(Step::Describe(group.clone())).await
 }
 
+/// Answer of a person to the changes of one command.
+#[derive(Clone)]
+pub struct Agreement {
+    is_given: bool,
+    /// Changes and notes that the person has read.
+    seen: BTreeSet<String>,
+}
+
+impl From<bool> for Agreement {
+    fn from(yes: bool) -> Self {
+        Self { is_given: yes, seen: BTreeSet::new() }
+    }
+}
+
+impl Agreement {
+    /// Asks the question of [`prepare`] before `new` machines get baton, and before a `dead` server is removed.
+    pub async fn ask_first(
+        &mut self,
+        members: Vec<(Server, Request)>,
+        (new, requests): (&Connected, &[Request]),
+        dead: Option<&NodeName>,
+    ) -> Result<(), Failed> {
+        if self.is_given {
+            return Ok(());
+        }
+        let (known, mut new) = (plans(members).await?, new.preview(requests).await?);
+        if known.iter().chain(&new).all(|(_, plan)| plan.changes.is_empty()) {
+            return Ok(());
+        }
+        let joining = match dead {
+            Some(dead) => format!(
+                "install baton, and join the mesh in place of the old {dead}, which is removed for good"
+            ),
+            None => "install baton, and join the mesh".to_owned(),
+        };
+        new.iter_mut().for_each(|(_, plan)| plan.changes.insert(0, joining.clone()));
+        self.ask(&[known, new].concat())
+    }
+
+    /// Shows what is new in the plans of these servers, and asks unless the person has agreed already.
+    fn ask(&mut self, plans: &[(String, Shown)]) -> Result<(), Failed> {
+        let mut alike: Vec<(&Shown, Vec<&str>)> = Vec::new();
+        for (server, plan) in plans {
+            match alike.iter_mut().find(|(it, _)| *it == plan) {
+                Some((_, names)) => names.push(server),
+                None => alike.push((plan, vec![server])),
+            }
+        }
+        let is_new = |text: &&String| !self.seen.contains(*text);
+        for (Shown { changes, notes }, names) in alike {
+            let names = names.join(", ");
+            let changes = changes
+                .iter()
+                .filter(is_new)
+                .map(|it| format!("\n  {}", it.replace('\n', "\n  ")))
+                .reduce(|all, next| all + &next);
+            let notes = notes.iter().filter(is_new).map(|it| format!("note: on {names}, {it}"));
+            for text in
+                changes.map(|it| format!("on {names}, baton will:{it}")).into_iter().chain(notes)
+            {
+                tell_line(&printable(&text));
+            }
+        }
+        self.seen.extend(
+            plans.iter().flat_map(|(_, plan)| plan.changes.iter().chain(&plan.notes)).cloned(),
+        );
+        if !self.is_given && plans.iter().any(|(_, plan)| !plan.changes.is_empty()) {
+            if !is_affirmed("Make these changes?") {
+                return Err(Failed::refused(
+                    "no server was prepared. To agree in a script, add --yes",
+                ));
+            }
+            self.is_given = true;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the name of each server with its plan.
+async fn plans(servers: Vec<(Server, Request)>) -> Result<Vec<(String, Shown)>, Failed> {
+    let names = Vec::from_iter(servers.iter().map(|(server, _)| server.name.clone()));
+    let steps =
+        servers.into_iter().map(|(server, request)| (server.access, Step::Plan(Box::new(request))));
+    Ok(names
+        .into_iter()
+        .zip(on_all::<Shown>(steps.collect(), "Nothing was prepared").await?)
+        .collect())
+}
+
 /// Shows what the servers lack, asks once, and makes the changes. Returns whether there were any.
 pub async fn prepare(
     shared: &Shared,
     servers: Vec<Server>,
     request: impl Fn(&Server) -> Request,
-    yes: bool,
+    agreement: impl Into<Agreement>,
 ) -> Result<bool, Failed> {
-    let plans = on_all::<Shown>(
-        &servers,
-        |_, server| Step::Plan(Box::new(request(server))),
-        "Nothing was prepared",
-    )
-    .await?;
-    let mut alike: Vec<(&Shown, Vec<&str>)> = Vec::new();
-    for (server, plan) in servers.iter().zip(&plans) {
-        match alike.iter_mut().find(|(it, _)| *it == plan) {
-            Some((_, names)) => names.push(&server.name),
-            None => alike.push((plan, vec![&server.name])),
-        }
+    let plans =
+        plans(servers.iter().map(|server| (server.clone(), request(server))).collect()).await?;
+    agreement.into().ask(&plans)?;
+    let (mut names, mut steps) = (Vec::new(), Vec::new());
+    for (server, (name, shown)) in
+        servers.into_iter().zip(plans).filter(|(_, (_, plan))| !plan.changes.is_empty())
+    {
+        let step =
+            Step::Prepare { request: Box::new(request(&server)), shown, reloads: server.reloads };
+        steps.push((server.access, step));
+        names.push(name);
     }
-    for (Shown { changes, notes }, names) in alike {
-        let names = names.join(", ");
-        let changes = changes
-            .iter()
-            .map(|it| format!("\n  {}", it.replace('\n', "\n  ")))
-            .reduce(|all, next| all + &next);
-        let notes = notes.iter().map(|it| format!("note: on {names}, {it}"));
-        for text in
-            changes.map(|it| format!("on {names}, baton will:{it}")).into_iter().chain(notes)
-        {
-            tell_line(&printable(&text));
-        }
-    }
-    let has_changes = plans.iter().any(|it| !it.changes.is_empty());
-    if has_changes && !yes && !is_affirmed("Make these changes?") {
-        return Err(Failed::refused("no server was prepared. To agree in a script, add --yes"));
-    }
-    let servers =
-        Vec::from_iter(servers.into_iter().zip(plans).filter(|(_, it)| !it.changes.is_empty()));
-    let (servers, plans): (Vec<_>, Vec<_>) = servers.into_iter().unzip();
-    let step = |at: usize, server: &Server| Step::Prepare {
-        request: Box::new(request(server)),
-        shown: plans.get(at).cloned().unwrap_or_default(),
-        reloads: server.reloads,
-    };
-    on_all::<()>(&servers, step, "Then repeat this command").await?;
-    servers.iter().for_each(|it| shared.tell(|| format!("{}: prepared", it.name)));
-    Ok(has_changes)
+    on_all::<()>(steps, "Then repeat this command").await?;
+    names.iter().for_each(|name| shared.tell(|| format!("{name}: prepared")));
+    Ok(!names.is_empty())
 }
 
 /// Takes a step on each server, a few at a time. A failure names all servers that have one, and ends with `advice`.
 async fn on_all<T: DeserializeOwned + Send + 'static>(
-    servers: &[Server],
-    step: impl Fn(usize, &Server) -> Step,
+    steps: Vec<(Mesh, Step)>,
     advice: &str,
 ) -> Result<Vec<T>, Failed> {
-    let steps = Vec::from_iter(
-        servers.iter().enumerate().map(|(at, it)| (it.access.clone(), step(at, it))),
-    );
     let take = |(access, step): (Mesh, Step)| async {
         tokio::spawn(async move { access.take::<T>(step).await })
             .await

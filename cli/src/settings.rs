@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::{SettingsChanged, SettingsRequest};
+use baton_api::text::overriding;
 use baton_api::view::{GroupView, Outlook, ServiceState, named};
+use baton_node::deploy::plan::planned;
 use baton_node::deploy::wait::wait;
 use baton_protocol::id::{GroupName, NodeName};
 use serde_json::json;
@@ -67,6 +69,9 @@ impl Activation {
             shared.caller(),
             SettingsRequest { no_restart, no_error_guard, person: person(), ..request },
         );
+        if !no_restart && !request.dry_run {
+            check_databases(shared, group, &request).await?;
+        }
         let SettingsChanged { changed, rollout } =
             caller.client.change_settings(&group, &request).await?;
         let is_removed = |name: &&String| {
@@ -93,7 +98,13 @@ impl Activation {
         };
         if !request.dry_run {
             let effects = caller.client.effects(&group).await.unwrap_or_default();
-            effects.without_effect.iter().for_each(|it| tell_line(&format!("warning: {it}")));
+            let names =
+                effects.overriding.iter().filter(|name| request.variables.contains_key(*name));
+            effects
+                .without_effect
+                .iter()
+                .chain(&overriding(group.as_str(), names))
+                .for_each(|it| tell_line(&format!("warning: {it}")));
         }
         let view = view_of(shared, group).await?;
         // So it is after `baton import`. The rollout cannot go on before a later command has named the servers.
@@ -115,13 +126,15 @@ impl Activation {
             );
         } else if request.dry_run {
             words += "\nnothing was changed";
+        } else if retry_command(&view).is_some() && (request.build == Some(true) || request.build_only) {
+            words += "\nthe last rollout has failed. To build with these settings, deploy the project again";
+        } else if let Some(retry) = retry_command(&view) {
+            words += &format!(
+                "\nthe last rollout has failed. To try it again with these settings: {retry}"
+            );
         } else if !view.settings.pending.is_empty() {
             words += &format!(
                 "\nthe next deployment brings the change. To apply it now: baton restart -g {group}"
-            );
-        } else if view.last_rollout.is_some_and(|it| it.awaits_correction) {
-            words += &format!(
-                "\nto try the first release again with it: baton rollout resume -g {group}"
             );
         }
         done(
@@ -131,6 +144,46 @@ impl Activation {
         );
         Ok(Exit::Done)
     }
+}
+
+/// Returns the command that tries the group's rollout again, if a failure has stopped that.
+pub fn retry_command(view: &GroupView) -> Option<String> {
+    let failed = view.last_rollout.as_ref().filter(|rollout| rollout.awaits_correction)?;
+    Some(format!("baton deploy {} -g {}", failed.version, view.name))
+}
+
+/// Treats the restart for a change like a deployment, if it would discard a database in a container. An undo is never refused.
+async fn check_databases(
+    shared: &Shared,
+    group: &GroupName,
+    request: &SettingsRequest,
+) -> Result<(), Failed> {
+    let client = shared.client();
+    // Without an answer, the change itself says what is wrong.
+    let Ok(view) = view_of(shared, group).await else { return Ok(()) };
+    if request.build_only || view.rollout.is_some_and(|state| !state.is_over()) {
+        return Ok(());
+    }
+    let Ok(plan) = planned(&client, group, None).await else { return Ok(()) };
+    if plan.discarded.is_none() && plan.lost_data.is_empty() {
+        return Ok(());
+    }
+    let trial = client
+        .change_settings(&group, &SettingsRequest { dry_run: true, ..request.clone() })
+        .await?;
+    if trial.changed.is_empty() && view.settings.pending.is_empty() {
+        return Ok(());
+    }
+    if let Some(why) = plan.discarded.as_ref().filter(|_| !request.undo) {
+        return Err(Failed::refused(format!(
+            "{why}\nNothing was changed. To set values without a restart, add --no-restart"
+        )));
+    }
+    plan.discarded
+        .iter()
+        .chain(&plan.lost_data)
+        .for_each(|loss| tell_line(&format!("warning: {loss}")));
+    Ok(())
 }
 
 /// Warns of the settings that have no effect on some servers, and of files that users will miss.

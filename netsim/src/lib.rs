@@ -84,6 +84,8 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::ReleaseFailureShared => return scenario!("release-hangs.toml"),
         Mutant::RollbackWaitsForDead => return scenario!("rollback-past-the-dead.toml"),
         Mutant::MovingServerCounted => return scenario!("database-down-with-two-servers.toml"),
+        Mutant::RollbackReversed => return scenario!("rollback-twice.toml"),
+        Mutant::DowntimeAssumed => return scenario!("hotfix.toml"),
         Mutant::LastServerTaken => return scenario!("rollback-of-the-last.toml"),
         Mutant::RollbackWaitsForBalancer => return scenario!("rollback-past-a-balancer.toml"),
         Mutant::SilentBalancerPassed => return scenario!("balancer-off.toml"),
@@ -113,7 +115,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 97] = [
+pub const MUTANTS: [Mutant; 99] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -186,6 +188,8 @@ pub const MUTANTS: [Mutant; 97] = [
     Mutant::UnreadyKeptIn,
     Mutant::RollbackWaitsForDead,
     Mutant::LastServerTaken,
+    Mutant::RollbackReversed,
+    Mutant::DowntimeAssumed,
     Mutant::RollbackWaitsForBalancer,
     Mutant::SilentBalancerPassed,
     Mutant::ZoneEmptied,

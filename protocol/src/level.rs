@@ -18,8 +18,10 @@ impl Level {
     pub const FOURTH: Self = Self(4);
     /// Level from which a release records what went into its build, and containers keep their data.
     pub const FIFTH: Self = Self(5);
+    /// Level from which a repeated order follows its rollout, and one deployment can have a consent to downtime.
+    pub const SIXTH: Self = Self(6);
     /// Highest level that this program understands.
-    pub const HIGHEST: Self = Self::FIFTH;
+    pub const HIGHEST: Self = Self::SIXTH;
 
     /// Returns the level that can read a frame. A frame that no level can read counts as one of the lowest.
     pub fn of_frame(frame: &[u8]) -> Self {
@@ -53,7 +55,7 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 20] = [
+const FEATURES: [(Level, &str); 23] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -98,6 +100,9 @@ const FEATURES: [(Level, &str); 20] = [
         Level::FIFTH,
         "a group can have --behind and --zones, and baton.toml can have drain.return_delay",
     ),
+    (Level::SIXTH, "a repeated command follows its rollout, and a retry uses the present settings"),
+    (Level::SIXTH, "baton deploy --allow-downtime gets a release out while a server is dead"),
+    (Level::SIXTH, "a new group stops a deployment that would discard a database in a container"),
 ];
 
 impl Default for Level {

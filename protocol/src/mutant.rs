@@ -154,6 +154,10 @@ pub enum Mutant {
     RollbackWaitsForDead,
     /// A rollback takes the last serving server out.
     LastServerTaken,
+    /// A second order to roll back turns the group toward the release that it is leaving.
+    RollbackReversed,
+    /// Each rollout may restart the last server, without a person's consent.
+    DowntimeAssumed,
     /// A balancer whose node is silent holds up a rollback.
     RollbackWaitsForBalancer,
     /// A new release spreads although a balancer's node is silent, and nobody has said that it is off.

@@ -16,8 +16,11 @@ pub const SECOND: &str = "53017bc";
 /// Commit that wrote the third format.
 pub const THIRD: &str = "f9360787";
 
-/// Commit that wrote the fourth format. The tests of upgrades begin with its package.
+/// Commit that wrote the fourth format.
 pub const FOURTH: &str = "fd7c800b";
+
+/// Commit that wrote the fifth format. The tests of upgrades begin with its package.
+pub const FIFTH: &str = "f1766d83";
 
 /// Directory with the frozen files of each commit.
 pub const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
@@ -56,10 +59,10 @@ impl Frozen {
     }
 }
 
-/// Returns the Debian package of [`FOURTH`]. The first call builds it from the repository's history, which takes minutes.
+/// Returns the Debian package of [`FIFTH`]. The first call builds it from the repository's history, which takes minutes.
 pub fn package() -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    run(Command::new(".ci/released").arg(FOURTH).current_dir(root)).code(0).stdout.trim().into()
+    run(Command::new(".ci/released").arg(FIFTH).current_dir(root)).code(0).stdout.trim().into()
 }
 
 /// Asserts that `now` has every value of `then`, except for these fields. It may have further fields.

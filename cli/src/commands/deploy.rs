@@ -71,6 +71,9 @@ pub struct Arguments {
     /// Do not judge this release by its failed requests, for example because it is a maintenance page.
     #[arg(long)]
     no_error_guard: bool,
+    /// Go on without dead servers, and restart the last serving one although all requests fail meanwhile. It holds for this deployment only, also if that is under way. Not with --remote.
+    #[arg(long)]
+    allow_downtime: bool,
     /// If another rollout is under way, wait for its end instead of ending with exit code 5. --timeout limits this wait, and then the rollout.
     #[arg(long)]
     queue: bool,
@@ -115,10 +118,11 @@ impl Arguments {
                 deploy::await_group(&caller, group.group.as_ref()).await;
                 (group.resolve(&caller.client).await?, None)
             }
-            _ if ignore_freeze => {
-                return Err(Failed::refused(
-                    "--ignore-freeze works only on a server of the mesh, without --remote",
-                ));
+            _ if ignore_freeze || self.allow_downtime => {
+                let option = if ignore_freeze { "--ignore-freeze" } else { "--allow-downtime" };
+                return Err(Failed::refused(format!(
+                    "{option} works only on a server of the mesh, without --remote"
+                )));
             }
             servers => {
                 let outside = Outside::connect(&mut caller, servers)?;
@@ -143,6 +147,7 @@ impl Arguments {
             is_clean: self.clean_build,
             typed: relay::typed(),
             no_error_guard: self.no_error_guard,
+            allow_downtime: self.allow_downtime,
             queue: self.queue.then_some(self.timeout),
             after: None,
         };

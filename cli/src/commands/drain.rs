@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::view::MaintenanceState;
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::NodeName;
 use serde_json::json;
@@ -55,7 +57,20 @@ pub struct ReturnArguments {
 pub async fn run(shared: &Shared, arguments: DrainArguments) -> Outcome {
     let DrainArguments { node, reason, timeout } = arguments;
     let mut signals = Signals::catch()?;
-    let id = request(&shared.client(), Some(node.clone()), Work::Described(reason)).await?;
+    let requested =
+        request(&shared.client(), Some(node.clone()), Work::Described(reason.clone())).await;
+    let (id, is_repeated) = match requested {
+        Err(failed) if failed.exit == Exit::Conflict => {
+            // Another person's work is no reason to begin one's own: that person may return the server at any time.
+            let same = shared.client().status().await?.maintenance.into_iter().find(|open| {
+                (open.node.as_str(), &open.work, &open.person)
+                    == (node.as_str(), &reason, &person())
+                    && !matches!(open.state, MaintenanceState::Failed | MaintenanceState::Returning)
+            });
+            (same.ok_or(failed)?.id, true)
+        }
+        requested => (requested?, false),
+    };
     match wait(shared, &mut signals, id, Goal::Out, timeout).await? {
         End::Reached => {
             let words =
@@ -64,6 +79,12 @@ pub async fn run(shared: &Shared, arguments: DrainArguments) -> Outcome {
             Ok(Exit::Done)
         }
         End::Returned => Err(Failed::error(format!("somebody has returned {node} meanwhile"))),
+        End::Interrupted(_) if is_repeated => {
+            let message = format!(
+                "{node} is not drained yet, and the earlier request stands. To withdraw it: baton return {node}"
+            );
+            Err(Failed { message, exit: Exit::TimedOut })
+        }
         End::Interrupted(obstacle) => {
             report(&shared.client(), Some(node.clone()), Some(id), WorkState::Returned).await?;
             let obstacle = obstacle.map(|it| format!(" ({it})")).unwrap_or_default();

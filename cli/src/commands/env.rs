@@ -268,6 +268,10 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         Command::List { group } => {
             let group = group.resolve(&client).await?;
             show(shared.output, &client.variables(&group).await?, |it| in_rows(&group, it));
+            let names = client.effects(&group).await.unwrap_or_default().overriding;
+            if let Some(text) = baton_api::text::overriding(group.as_str(), &names) {
+                tell_line(&format!("warning: {text}"));
+            }
             Ok(Exit::Done)
         }
     }

@@ -72,6 +72,7 @@ pub fn settings_lines(settings: &SettingsView) -> String {
         ("port", port(settings.port)),
         ("second port", port(settings.second_port)),
         ("persist", joined(&settings.persist)),
+        ("disposable", joined(&settings.disposable)),
         ("separate files", if settings.separate_files { "intended" } else { "" }.to_owned()),
         ("vars", vars.join(", ")),
     ];
@@ -102,7 +103,8 @@ pub fn certificate_lines(certificates: &[CertificateView]) -> String {
 pub fn effects_lines(effects: &Effects) -> String {
     let own = effects.own_values.iter().map(|it| format!("\nfrom node.toml {}", in_one_line(it)));
     let warnings = effects.without_effect.iter().chain(&effects.unshared);
-    own.chain(warnings.map(|it| format!("\nwarning: {}", in_one_line(it)))).collect()
+    let data = effects.other_data.iter().map(|line| format!("\nusers' data {}", in_one_line(line)));
+    own.chain(data).chain(warnings.map(|it| format!("\nwarning: {}", in_one_line(it)))).collect()
 }
 
 /// Describes the rules of a group that differ from the default, such as stages and freeze windows.

@@ -6,7 +6,7 @@
 # @param version
 #   Version of baton. The server gets the package of that release for its system and processor.
 # @param token
-#   Output of `baton token`. Only a server that is no member yet needs it. A token for witnesses makes the server a witness.
+#   Output of `baton token --group web`. Only a server that is no member yet needs it. A token for witnesses makes the server a witness.
 # @param config
 #   Whole content of `/etc/baton/node.toml`. Without it, Puppet leaves the file alone.
 class baton (

@@ -24,6 +24,7 @@ use crate::network::bulk::LINK_BYTES_PER_MS;
 use crate::report::tally::count;
 use crate::run::maintenance::LEAVE;
 use crate::run::mesh::group;
+use crate::run::operators::deployment;
 use crate::run::shape::capped;
 
 enum Effect {
@@ -165,16 +166,23 @@ impl World {
             Fault::ServiceFlaps { host, times } => self.flap(host, times).into(),
             Fault::Lies { host, manner, wait } => self.lies(host, manner, wait).into(),
             Fault::Deploy { release } => {
-                let (group, person) = (group(), person());
-                self.order(Operation::Deploy {
-                    group,
-                    release,
-                    direction: Direction::Forward,
-                    after: None,
-                    person,
-                    skips_guard: false,
-                })
-                .into()
+                self.order(deployment(release, Direction::Forward, false)).into()
+            }
+            Fault::GoBack => {
+                let group = self.judge.newest().groups().get(&group());
+                let earlier = group.and_then(|group| group.returnable().next());
+                earlier
+                    .is_some_and(|release| self.order(deployment(release, Direction::Back, false)))
+                    .into()
+            }
+            Fault::Repeat { allow_downtime } => {
+                let group = self.judge.newest().groups().get(&group());
+                let release = group.and_then(|group| Some(group.active()?.release));
+                release
+                    .is_some_and(|release| {
+                        self.order(deployment(release, Direction::Forward, allow_downtime))
+                    })
+                    .into()
             }
             Fault::Restart => {
                 let (group, person) = (group(), person());

@@ -220,6 +220,10 @@ pub(crate) enum Fault {
     Steer { order: Order },
     /// Operator order: let this many servers go back at once.
     Hurry { count: u32 },
+    /// Operator order: return to the release before the present one.
+    GoBack,
+    /// Operator order: deploy the release under way again.
+    Repeat { allow_downtime: bool },
     /// Operator order: set the cap.
     Cap { count: u32 },
     /// Operator order: remove a node from the mesh.
@@ -286,6 +290,8 @@ impl Fault {
             Self::Burst { .. } => "burst of errors",
             Self::Reload => "balancer reloaded",
             Self::Hurry { .. } => "order: limits of a rollback",
+            Self::GoBack => "order: go back",
+            Self::Repeat { .. } => "order: deploy again",
             Self::Lies { manner, .. } => manner.kind(),
             Self::Deploy { .. } => "order: deploy",
             Self::Restart => "order: restart",
@@ -363,6 +369,8 @@ impl Fault {
             | Self::BalancerOff
             | Self::PortTaken { .. }
             | Self::Hurry { .. }
+            | Self::GoBack
+            | Self::Repeat { .. }
             | Self::Reboot { .. } => Duration::ZERO,
         }
     }
@@ -422,6 +430,8 @@ impl Fault {
             | Self::Burst { .. }
             | Self::Reload
             | Self::Hurry { .. }
+            | Self::GoBack
+            | Self::Repeat { .. }
             | Self::Cap { .. } => Vec::new(),
         }
     }

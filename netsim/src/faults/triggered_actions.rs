@@ -280,6 +280,7 @@ impl World {
             after: None,
             person: "ann".to_owned(),
             skips_guard: false,
+            allow_downtime: false,
         };
         self.after(delay, Event::Operate { host, operation: Box::new(operation), tries: 0 });
     }

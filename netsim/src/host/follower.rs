@@ -206,6 +206,7 @@ impl World {
             after: Some(deployment.attempt.after()),
             person,
             skips_guard: false,
+            allow_downtime: false,
         };
         self.ask_daemon(host, Deployment { stage: Stage::Ordering, ..deployment }, operation);
     }

@@ -59,8 +59,11 @@ pub(super) fn limit(fleet: &Fleet) -> u32 {
 fn by_policy(fleet: &Fleet) -> u32 {
     let Some(group) = fleet.groups().get(&group()) else { return 0 };
     let counted = group.members.values().filter(|it| it.standing == Standing::Counted).count();
-    if counted == 1 && group.members.values().all(|it| it.ports.side_by_side.is_some()) {
-        return 1; // a single server with two slots is updated without downtime
+    let is_seamless = group.counted().all(|node| group.members[&node].ports.side_by_side.is_some());
+    if counted == 1
+        && (is_seamless || group.active().is_some_and(|rollout| rollout.limits.allow_downtime))
+    {
+        return 1; // a single server is updated with two slots, or with a person's consent
     }
     let cap = group.policy.max_unavailable.to_string();
     if cap == "10%, at least 1" {

@@ -83,7 +83,7 @@ pub(super) fn is_passed(world: &World, group: &Group) -> bool {
         .since
         .is_some_and(|it| world.now.since(it) > KNOWN_AFTER + Duration::from_secs(1))
         && !goes_back(fleet)
-        && group.limit().is_ok_and(|it| (it as usize) < group.counted().count())
+        && group.limit(fleet.level()).is_ok_and(|it| (it as usize) < group.counted().count())
         && fleet.permits().values().filter(|it| super::site::is_for_service(it)).any(is_new)
 }
 

@@ -180,6 +180,8 @@ impl Judge {
         self.check(watched);
         self.collect_begun(&self.newest.clone());
         if let Some(entry) = entry {
+            self.check(super::repetition::check(before, &self.newest, &entry.verified.command));
+            self.check(super::downtime::check(before, &self.newest));
             let result = self.tasks.follow(before, &self.newest, &entry.verified.command);
             self.check(result);
         }

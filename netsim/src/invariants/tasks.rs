@@ -84,7 +84,11 @@ impl Tasks {
     /// Follows the orders of people, unless they were refused.
     fn apply(&mut self, before: &Fleet, after: &Fleet, command: &Command) {
         let last = |fleet: &Fleet| {
-            fleet.groups().get(&group()).and_then(|it| it.rollouts.last()).map(|it| it.id)
+            fleet
+                .groups()
+                .get(&group())
+                .and_then(|it| it.rollouts.last())
+                .map(|it| (it.id, it.resumed))
         };
         match command {
             Command::SettleTask { rollout, task, is_done, .. }
@@ -100,7 +104,7 @@ impl Tasks {
                     self.started.remove(&task);
                 }
             }
-            // A new rollout repeats what is known to have failed.
+            // A new rollout or a retry repeats what is known to have failed.
             Command::CreateRollout(new) if last(before) != last(after) => {
                 let failed = &self.failed;
                 self.started.retain(|task, _| task.0 != new.release || !failed.contains(task));

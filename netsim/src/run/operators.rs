@@ -17,7 +17,7 @@ use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
 use crate::host::store::ReleaseBehavior;
 use crate::invariants::freeze;
-use crate::run::mesh::{group, name};
+use crate::run::mesh::group;
 use crate::run::stages::Director;
 
 /// Interval at which operators look for something to repair.
@@ -75,6 +75,9 @@ impl Director {
                 let (group, person) = (group(), "ann".to_owned());
                 ask(world, host, Operation::Steer { group, order, person });
             }
+            // The operator brings the silent server back, or removes it.
+            Some((_, RolloutPhase::Blocked { reason, .. }))
+                if reason.contains("for this deployment") => {}
             Some((_, RolloutPhase::Blocked { reason, .. }))
                 if reason.ends_with("--allow-downtime") =>
             {
@@ -193,6 +196,7 @@ impl Director {
                 after: None,
                 person,
                 skips_guard: false,
+                allow_downtime: false,
             },
         );
     }
@@ -202,7 +206,7 @@ impl Director {
     fn raise_cap(&self, world: &mut World) {
         let fleet = world.judge.newest();
         let group_now = fleet.groups().get(&group());
-        let limit = group_now.map(|group| group.planned_limit());
+        let limit = group_now.map(|group| group.planned_limit(fleet.level()));
         if let Some(Err(_)) = limit {
             let cap = Cap { count: Some(1), allow_half: true, ..Cap::default() };
             let max_unavailable = Some(cap);
@@ -316,12 +320,22 @@ pub(crate) fn set_group(change: PolicyChange) -> Operation {
 }
 
 pub(crate) fn deploy_of(release: ReleaseId) -> Operation {
+    deployment(release, Direction::Forward, false)
+}
+
+pub(crate) fn deployment(
+    release: ReleaseId,
+    direction: Direction,
+    allow_downtime: bool,
+) -> Operation {
+    let (group, person) = (group(), "ann".to_owned());
     Operation::Deploy {
-        group: name("web"),
+        group,
         release,
-        direction: Direction::Forward,
+        direction,
         after: None,
-        person: "ann".to_owned(),
+        person,
         skips_guard: false,
+        allow_downtime,
     }
 }

@@ -82,6 +82,7 @@ impl Director {
                     after: None,
                     person,
                     skips_guard: false,
+                    allow_downtime: false,
                 }
             }
             (None, _) if self.stage == Stage::Settling => return,

@@ -72,6 +72,7 @@ pub(crate) fn found(
         direction: Direction::Forward,
         person,
         skips_guard: false,
+        allow_downtime: false,
     };
     let rollout = RolloutId(scribe.say(founder, Command::CreateRollout(new))?);
     for config in configs {

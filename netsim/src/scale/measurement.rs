@@ -326,7 +326,7 @@ impl<'a> Run<'a> {
         let took = self.until("the rollout is measured", is_over)?.as_secs_f64();
         let is_done = self.is_done();
         let fleet = self.daemon().map(|daemon| daemon.fleet().clone()).unwrap_or_default();
-        let limit = fleet.groups().get(&group()).map(|group| group.limit());
+        let limit = fleet.groups().get(&group()).map(|group| group.limit(fleet.level()));
         let cap = limit.and_then(Result::ok).unwrap_or_default().max(1);
         let Talk { sent, heard } = self.world.meter.of_host(self.leader);
         let all = self.world.meter.sent_by_all() + self.world.meter.heard_by_all();

@@ -62,6 +62,8 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::ReleaseFailureShared, "hangs on a new release"),
         (Mutant::RollbackWaitsForDead, "no server goes back"),
         (Mutant::LastServerTaken, "the last serving server"),
+        (Mutant::RollbackReversed, "rule Repetition"),
+        (Mutant::DowntimeAssumed, "rule Downtime"),
         (Mutant::RollbackWaitsForBalancer, "no server goes back"),
         (Mutant::SilentBalancerPassed, "rule Dead balancer"),
         (Mutant::ZoneEmptied, "rule Zones"),

@@ -171,6 +171,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::UnreadyKeptIn
         | Mutant::RollbackWaitsForDead
         | Mutant::LastServerTaken
+        | Mutant::RollbackReversed
+        | Mutant::DowntimeAssumed
         | Mutant::RollbackWaitsForBalancer
         | Mutant::SilentBalancerPassed
         | Mutant::ZoneEmptied

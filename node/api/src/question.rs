@@ -17,6 +17,8 @@ pub enum Question {
     Rollout(GroupName, Option<RolloutId>),
     /// See [`view::Plan`].
     Plan(GroupName, view::Planned),
+    /// The same for a rollout with a consent to downtime.
+    PlanWithDowntime(GroupName, view::Planned),
     /// See [`view::MaintenanceView`].
     Maintenance,
     /// Status, together with each [`view::ServerView`].
@@ -38,7 +40,10 @@ impl Question {
             }
             Self::Silent => serde_json::to_vec(&Self::silent(this, now)?),
             Self::Plan(group, planned) => {
-                serde_json::to_vec(&view::plan(this, now, &group, &planned).ok()?)
+                serde_json::to_vec(&view::plan(this, now, &group, &planned, false).ok()?)
+            }
+            Self::PlanWithDowntime(group, planned) => {
+                serde_json::to_vec(&view::plan(this, now, &group, &planned, true).ok()?)
             }
         };
         answer.ok()

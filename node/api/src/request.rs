@@ -57,6 +57,9 @@ pub struct DeployRequest {
     /// Whether the error guard leaves this rollout alone.
     #[serde(default)]
     pub no_error_guard: bool,
+    /// Whether this rollout goes on without dead servers, and may restart the last one that serves.
+    #[serde(default)]
+    pub allow_downtime: bool,
     /// Person who acts.
     #[serde(default)]
     pub person: String,
@@ -67,6 +70,9 @@ pub struct DeployRequest {
 pub struct PlanRequest {
     /// Group to update.
     pub group: GroupName,
+    /// Whether the rollout would have a consent to downtime.
+    #[serde(default)]
+    pub allow_downtime: bool,
     /// Version or id of a release.
     #[serde(default)]
     pub release: Option<String>,

@@ -29,6 +29,9 @@ pub struct DefinitionRequest {
     pub kind: Option<GroupKind>,
     /// Whether each server is meant to have its own files in `persist`.
     pub separate_files: Option<bool>,
+    /// Further paths in containers whose databases a deployment may discard. An empty list revokes all.
+    #[serde(default)]
+    pub disposable: Option<BTreeSet<String>>,
     /// Further servers.
     #[serde(default)]
     pub servers: Vec<NodeName>,
@@ -100,6 +103,9 @@ pub struct SettingsView {
     pub kind: Option<GroupKind>,
     /// Whether each server is meant to have its own files in `persist`.
     pub separate_files: bool,
+    /// Paths in containers whose databases a deployment may discard.
+    #[serde(default)]
+    pub disposable: BTreeSet<String>,
     /// Servers that an order has put into the group.
     pub servers: BTreeSet<String>,
     /// Servers that an order has named for its balancers.
@@ -123,8 +129,14 @@ pub struct Effects {
     pub own_values: Vec<String>,
     /// Settings that have no effect, each with its servers and its remedy.
     pub without_effect: Vec<String>,
-    /// Sentence about the directories of `persist` that the servers do not share, unless that is intended.
+    /// Sentence about the directories of `persist` and the data in HOME that the servers do not share, unless that is intended.
     pub unshared: Option<String>,
+    /// Data that the service has written outside of `persist`, each line with its servers.
+    #[serde(default)]
+    pub other_data: Vec<String>,
+    /// Names of the group's variables that override one in the `baton.toml` of the release in service.
+    #[serde(default)]
+    pub overriding: BTreeSet<String>,
 }
 
 /// Environment variable of a group.
@@ -191,6 +203,7 @@ impl SettingsView {
             second_port: definition.layout.second_port,
             kind: definition.layout.kind,
             separate_files: definition.layout.separate_files == Some(true),
+            disposable: definition.disposable.clone().unwrap_or_default(),
             persist: definition.layout.persist,
             vars: newest.vars.clone(),
             pending: match settings.is_pending() {

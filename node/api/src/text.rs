@@ -25,6 +25,18 @@ pub fn first_of(paths: &[PathBuf], most: usize) -> String {
     }
 }
 
+/// Says that these variables of a group override those of the release; `None` if there are none.
+pub fn overriding<'a>(group: &str, names: impl IntoIterator<Item = &'a String>) -> Option<String> {
+    let names = Vec::from_iter(names.into_iter().map(String::as_str));
+    (!names.is_empty()).then(|| {
+        format!(
+            "the group's value of {} overrides that in baton.toml. If that is not intended: baton env unset {} -g {group}",
+            names.join(", "),
+            names.join(" ")
+        )
+    })
+}
+
 /// Returns the output of a program without the codes for a terminal, such as those of colors.
 pub fn without_colors(output: &str) -> String {
     anstream::adapter::strip_str(output).to_string()

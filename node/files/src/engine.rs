@@ -71,6 +71,16 @@ impl Engine {
         self.run(arguments, (Stdio::null(), Stdio::piped()), ANSWERS_WITHIN).await
     }
 
+    /// Stops a container, which takes as long as the container's own `stop_timeout` allows.
+    ///
+    /// # Errors
+    /// As [`Engine::ask`].
+    pub async fn stop(self, container: &str) -> Result<(), String> {
+        self.run(&["stop", container], (Stdio::null(), Stdio::null()), Duration::MAX)
+            .await
+            .map(drop)
+    }
+
     /// Writes an image to an archive.
     ///
     /// # Errors

@@ -49,10 +49,15 @@ fn ids(user: &str, option: &str) -> io::Result<String> {
 
 /// Returns whether a user exists, and owns the home directory that the system names.
 pub fn owns_home(user: &str) -> bool {
+    own_home(user).is_some()
+}
+
+/// Returns the home directory of a user, if it belongs to that user.
+pub fn own_home(user: &str) -> Option<std::path::PathBuf> {
     let asked = Command::new("getent").args(["passwd", "--", user]).stdin(Stdio::null()).output();
     let line = String::from_utf8_lossy(&asked.map(|it| it.stdout).unwrap_or_default()).into_owned();
-    let [_, _, id, _, _, home, ..] = Vec::from_iter(line.split(':'))[..] else { return false };
-    std::fs::metadata(home).is_ok_and(|home| id.parse() == Ok(home.uid()))
+    let [_, _, id, _, _, home, ..] = Vec::from_iter(line.split(':'))[..] else { return None };
+    std::fs::metadata(home).is_ok_and(|home| id.parse() == Ok(home.uid())).then(|| home.into())
 }
 
 /// Owner of a file, by ids.

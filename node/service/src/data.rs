@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::Slot;
 
-use super::container::{User, volumes};
+use super::container::stray::Containers;
+use super::container::{User, rescue, volumes};
 use super::directory::Directory;
+use super::home;
 use super::launch::{Launch, Launcher};
 use super::supervisor::blocking;
 use baton_api::text::named;
-use baton_host::config::{Config, ContainerConfig};
+use baton_host::config::{Config, ContainerConfig, GroupConfig};
 
 impl Launcher {
     /// Makes the volumes of a release, if it is an image. Returns the paths whose volumes must not be used yet.
@@ -106,6 +108,13 @@ pub async fn places(config: &Config) -> Vec<String> {
         places.extend(
             paths.filter(|it| holds_data(it)).map(|it| format!("{} ({group})", it.display())),
         );
+        let (name, own) = (group.clone(), settings.clone());
+        let others = blocking(move || Ok(outside_persist(&name, &own))).await.unwrap_or_default();
+        let others = others
+            .iter()
+            .map(|path| path.display().to_string())
+            .chain(in_containers(settings).await);
+        places.extend(others.map(|place| format!("{place} ({group})")));
         if let Some(container) = &settings.container {
             places.extend(
                 in_volumes(group, container).await.into_iter().map(|it| format!("{it} ({group})")),
@@ -113,6 +122,27 @@ pub async fn places(config: &Config) -> Vec<String> {
         }
     }
     places
+}
+
+/// Returns the data in the home of a group's service, and the copies of its containers' databases. Blocks.
+pub(crate) fn outside_persist(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf> {
+    let rescued = Some(rescue::directory(group)).filter(|directory| holds_data(directory));
+    home::data(group, config).into_iter().chain(rescued).collect()
+}
+
+async fn in_containers(config: &GroupConfig) -> Vec<String> {
+    let places = async {
+        let Some(containers) = Containers::of(config).await? else { return Ok(Vec::new()) };
+        let databases = containers.databases(&[], &[]).await?.into_iter();
+        let databases =
+            databases.map(|database| format!("{} in a container", database.path.display()));
+        Ok(databases
+            .chain(containers.unsaved.iter().map(|name| format!("the stopped container {name}")))
+            .collect())
+    };
+    places
+        .await
+        .unwrap_or_else(|why: String| vec![format!("the containers, which cannot be read: {why}")])
 }
 
 async fn in_volumes(group: &GroupName, config: &ContainerConfig) -> Vec<String> {

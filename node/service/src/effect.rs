@@ -29,6 +29,11 @@ pub struct Wishes {
 }
 
 impl Wishes {
+    /// Returns the names of the group's variables that override one of a release.
+    pub fn overriding(&self, release: Option<&Uses>) -> BTreeSet<String> {
+        release.map(|uses| &self.variables & &uses.variables).unwrap_or_default()
+    }
+
     /// Returns the newest settings of a group.
     pub fn of(group: &Group) -> Self {
         let newest = group.settings.revision(group.settings.newest);
@@ -46,12 +51,16 @@ pub struct Uses {
     /// Whether the release has no process.
     pub is_files: bool,
     placeholders: BTreeSet<String>,
+    /// Names of the variables that `baton.toml` sets.
+    variables: BTreeSet<String>,
 }
 
 impl Uses {
     /// Returns the facts of a `baton.toml`.
     pub fn of(spec: &ServiceSpec) -> Self {
-        Self { is_files: spec.is_files, placeholders: service::variables(spec) }
+        let runs = [&spec.run].into_iter().chain(spec.workers.values());
+        let variables = runs.flat_map(|run| run.env.keys().cloned()).collect();
+        Self { is_files: spec.is_files, placeholders: service::variables(spec), variables }
     }
 }
 
@@ -160,6 +169,11 @@ impl OwnSettings {
             _ => {}
         }
         said
+    }
+
+    /// Returns whether the server is prepared for images.
+    pub fn has_engine(&self) -> bool {
+        self.kind.is_some_and(|kind| !kind.is_site())
     }
 
     /// Returns whether the server is prepared for files alone.

@@ -31,6 +31,8 @@ pub struct Fitness {
     pub variables: Vec<VariablesProblem>,
     /// Facts that decide over the group's settings; `None` from an older daemon.
     pub own: Option<OwnSettings>,
+    /// Places outside of `persist` that hold data of the service.
+    pub data: Vec<PathBuf>,
     /// Kinds of images that run here. Empty if that is not known.
     processors: Vec<String>,
     /// Whether the variables of a release pass through systemd.
@@ -56,9 +58,11 @@ pub struct Needs {
     /// Settings that the release can use; `None` if that is not known.
     pub uses: Option<Uses>,
     /// Each `VOLUME` of the image.
-    volumes: Vec<PathBuf>,
+    pub volumes: Vec<PathBuf>,
     /// Things that each server is asked for.
     pub demands: Demands,
+    /// Whether the group returns to the release, which nothing may hold up.
+    pub is_return: bool,
 }
 
 impl Needs {
@@ -96,6 +100,9 @@ impl Fitness {
             variables: settings.map(|it| variables(it, is_new)).unwrap_or_default(),
             own: settings.map(|it| OwnSettings::of(group, it, config.sources.keys_of(group))),
             processors: processors(),
+            data: settings
+                .map(|settings| super::data::outside_persist(group, settings))
+                .unwrap_or_default(),
             unkept: settings.map(GroupConfig::unkept).unwrap_or_default(),
             kept_in_containers: settings
                 .filter(|it| it.container.is_some())

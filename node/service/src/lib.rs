@@ -30,6 +30,7 @@ pub mod effect;
 pub mod environment;
 pub mod excerpt;
 pub mod fitness;
+pub mod home;
 pub(crate) mod hooks;
 mod http_check;
 pub mod instance;

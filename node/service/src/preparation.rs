@@ -8,15 +8,13 @@ use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::slot::Slot;
 
 use super::directory::{Directory, Linking, persist};
+use super::home::HOMES;
 use super::kind::Start;
 use super::launch::{Launch, Launcher, slot_link};
 use baton_files::access::Access;
 use baton_host::config::{GroupConfig, UnitOrigin};
 use baton_host::store::Place;
 use baton_host::user::{self, Owner};
-
-/// Directory of the home directories that baton gives to users. npm, Bundler and many libraries write there.
-const HOMES: &str = "/var/lib/baton-home";
 
 /// Other groups of this server that use the same files.
 #[derive(Clone, Debug, Default)]

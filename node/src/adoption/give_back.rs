@@ -224,7 +224,8 @@ async fn give_back(
     let own = OwnFiles { release, leaves: true };
     own.store(state).map_err(Failed::error)?;
     let restarted = restart_here(caller, group).await;
-    if !matches!(restarted, Ok(Exit::Done)) {
+    // After Ctrl-C, the restart goes on, and the repeated command follows it.
+    if !matches!(restarted, Ok(Exit::Done) | Err(Failed { exit: Exit::TimedOut, .. })) {
         OwnFiles { leaves: false, ..own }.store(state).map_err(Failed::error)?;
         caller.console.print("baton keeps the service, because the restart has not succeeded");
     }

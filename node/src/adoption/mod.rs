@@ -25,6 +25,7 @@ use baton_api::caller::{Caller, person};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::{ByPerson, SeedRequest, Which};
 use baton_api::view::bytes;
+use baton_files::access::Access;
 use baton_files::engine::Engine;
 use baton_files::file::replace;
 use baton_files::paths::DATA_DIR;
@@ -90,6 +91,9 @@ impl Request {
     }
 }
 
+/// File in the state of a group which says that `--replace` has not restarted the service yet.
+const TO_REPLACE: &str = "to-replace";
+
 /// Adoption on this server.
 struct Adoption<'a> {
     caller: &'a Caller,
@@ -108,6 +112,13 @@ struct Adoption<'a> {
 pub async fn run(caller: &Caller, request: &Request) -> Outcome {
     if is_adopted(request)? {
         caller.console.print(&format!("{} was adopted here already", request.name()));
+        let config = load(&request.config)?;
+        let state = config.run_dir.join(request.group.as_str());
+        if state.join(TO_REPLACE).exists()
+            && !current_link(&config.data_dir, &request.group).exists()
+        {
+            return replace_files(caller, &request.group, &state).await;
+        }
         return Ok(Exit::Done);
     }
     adopt(caller, request).await
@@ -245,9 +256,14 @@ impl Adoption<'_> {
         self.caller
             .console
             .print(&format!("release {} = {content}; nothing was restarted", seeded.version));
-        let started =
-            deploy::start(self.caller, self.group.clone(), seeded.release, Direction::Forward)
-                .await?;
+        let started = deploy::start(
+            self.caller,
+            self.group.clone(),
+            seeded.release,
+            Direction::Forward,
+            false,
+        )
+        .await?;
         wait(self.caller, self.group, started.rollout, COUNTED_WITHIN).await
     }
 
@@ -266,16 +282,22 @@ impl Adoption<'_> {
                 "{difference}\nThe service was not touched. To replace it by a restart under a permit, add --replace"
             )));
         }
-        self.record(release)?;
-        self.counted().await?;
-        if difference.is_none() {
-            self.caller
-                .console
-                .print(&format!("identical to release {version}; nothing was restarted"));
-            return Ok(Exit::Done);
+        if difference.is_some() {
+            let marked = Access::Private
+                .directory(&self.state)
+                .and_then(|()| Access::Private.write(self.state.join(TO_REPLACE), ""));
+            marked.map_err(Failed::error)?;
+            self.record(release)?;
+            self.caller.console.print(&format!("restarting with release {version} under a permit"));
+            return replace_files(self.caller, self.group, &self.state).await;
         }
-        self.caller.console.print(&format!("restarting with release {version} under a permit"));
-        restart_here(self.caller, self.group).await
+        let _ = std::fs::remove_file(self.state.join(TO_REPLACE)); // of an adoption that was undone
+        self.record(release)?;
+        counted(self.caller, self.group).await?;
+        self.caller
+            .console
+            .print(&format!("identical to release {version}; nothing was restarted"));
+        Ok(Exit::Done)
     }
 
     /// Waits until the log has the group, which this node joins after the start of its daemon.
@@ -315,26 +337,6 @@ impl Adoption<'_> {
         }
     }
 
-    /// Waits until the service counts as a member of the group.
-    async fn counted(&self) -> Result<(), Failed> {
-        let until = Instant::now() + COUNTED_WITHIN;
-        let me = daemon::admitted(self.caller).await?;
-        loop {
-            let rollout = self.caller.client.rollout(&self.group, &Which::default()).await?;
-            let here = rollout.nodes.iter().find(|node| node.name == me);
-            if here.is_some_and(|node| node.standing == Standing::Counted) {
-                return Ok(());
-            }
-            if Instant::now() >= until {
-                let condition = here.and_then(|node| node.condition.clone()).unwrap_or_default();
-                let text =
-                    format!("the service is not a member of {} yet: {condition}", self.group);
-                return Err(Failed::error(text));
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-
     /// Records which release the service's own files are. The daemon then knows what runs.
     fn record(&self, release: ReleaseId) -> Result<(), Failed> {
         OwnFiles { release, leaves: false }.store(&self.state).map_err(Failed::error)
@@ -346,6 +348,33 @@ impl Adoption<'_> {
         let current = current_link(&self.data_dir, self.group);
         clean_up(&self.settings, &current, &self.state).await
     }
+}
+
+/// Waits until the service counts as a member of the group.
+async fn counted(caller: &Caller, group: &GroupName) -> Result<(), Failed> {
+    let until = Instant::now() + COUNTED_WITHIN;
+    let me = daemon::admitted(caller).await?;
+    loop {
+        let rollout = caller.client.rollout(&group, &Which::default()).await?;
+        let here = rollout.nodes.iter().find(|node| node.name == me);
+        if here.is_some_and(|node| node.standing == Standing::Counted) {
+            return Ok(());
+        }
+        if Instant::now() >= until {
+            let condition = here.and_then(|node| node.condition.clone()).unwrap_or_default();
+            let text = format!("the service is not a member of {group} yet: {condition}");
+            return Err(Failed::error(text));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Ends an adoption whose files differ from the release.
+async fn replace_files(caller: &Caller, group: &GroupName, state: &Path) -> Outcome {
+    counted(caller, group).await?;
+    let exit = restart_here(caller, group).await?;
+    let _ = std::fs::remove_file(state.join(TO_REPLACE)); // a second command may have done so
+    Ok(exit)
 }
 
 /// Restarts the service on this server alone, under a permit.

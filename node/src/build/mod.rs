@@ -115,6 +115,7 @@ pub async fn run(
     let (Some(build), Some(service), true) = (&file.build, service, file.spec.is_some()) else {
         return Ok(Built::as_it_is(source.path.clone(), version.cloned()));
     };
+    warn_of_export(caller, &build.recipe);
     let files = caller.step("reading the sources", || sources::hash(&source.path))?;
     let builds = caller.client.builds(&group).await?;
     let sources = files.with(&text);
@@ -158,6 +159,41 @@ pub async fn run(
         }
     };
     Ok(Built::Files(Box::new(Files { version: Some(version), record: Some(record), ..files })))
+}
+
+/// Returns the release that an earlier build has made of the same sources, with the same variables.
+pub(crate) async fn earlier_build(
+    caller: &Caller,
+    source: &Source,
+    Wanted { group, service, version, .. }: Wanted<'_>,
+) -> Option<EarlierBuild> {
+    let (text, file) = definition_of(source).ok()?;
+    let wish = Wish {
+        service: service.or(file.service.as_ref())?,
+        version: version.or(source.version.as_ref()),
+        origin: source.origin.as_ref(),
+        sources: sources::hash(&source.path).ok()?.with(&text),
+        is_clean: false,
+    };
+    match wish.choose(&caller.client.builds(&group).await.ok()?.releases) {
+        Choice::Reuse(earlier) => Some(earlier.clone()),
+        Choice::First | Choice::Again(..) | Choice::Taken(_) => None,
+    }
+}
+
+/// Warns of the recipe for uv that `baton new` of 0.5.0 has proposed.
+fn warn_of_export(caller: &Caller, recipe: &Recipe) {
+    let Recipe::Command { command, install, .. } = recipe else { return };
+    let commands = install.iter().map(|install| &install.command).chain([command]);
+    if commands
+        .map(|words| words.join(" "))
+        .any(|text| text.contains("uv export") && text.contains("--no-hashes"))
+    {
+        caller.console.warn(
+            "warning: [build] gives uv.lock to pip without its indexes and hashes, so a public package can take the place of a private \
+             one. Install with uv sync --frozen instead. For those lines: baton new --dry-run",
+        );
+    }
 }
 
 /// Runs a build with the inputs of the `record`, and adds its runtimes there.

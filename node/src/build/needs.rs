@@ -17,7 +17,13 @@ pub(super) async fn check(
     file: &ServiceFile,
     build: &BuildSpec,
 ) -> Result<(), Failed> {
-    let plan = PlanRequest { group: group.clone(), release: None, directory: None, service: None };
+    let plan = PlanRequest {
+        group: group.clone(),
+        release: None,
+        directory: None,
+        service: None,
+        allow_downtime: false,
+    };
     let plan = caller.client.plan(&plan).await?;
     let servers =
         plan.installs.iter().chain(&plan.restarts).filter_map(|it| it.parse().ok()).collect();

@@ -32,6 +32,8 @@ else
   # On other servers, the files have other times, by which Python would take its bytecode for old. Some files are no valid Python.
   [ ! -x "$runtime/bin/python3" ] || python3 -m compileall -qq -f -j 0 --invalidation-mode unchecked-hash "$runtime/lib" || :
   rm -rf "$runtime/share/doc" "$runtime/share/man" "$runtime/man"
+  # This program would hide that of the system, and look for its configuration at the place of this build. The library stays.
+  rm -f "$runtime/bin/openssl"
   # Tools that look through all files of a project pass over these.
   echo '*' >"$runtime/.gitignore"
   # Ruby and Go call the compilers by the names with which they were built. Those of the system know its libraries.

@@ -1,7 +1,7 @@
 //! Deployments, as the command of a person sees them: from a [source](baton_source) to the end of the rollout.
 //!
 //! * [`plan`]: what a deployment would do; [`seeding`]: makes the release on this server; [`wait`]: follows the rollout
-//! * `omissions`: files of the source that the service will not see; `queue`: waits for other rollouts; `repetition`: continues after a lost connection
+//! * `omissions`: files of the source that the service will not see; `queue`: waits for other rollouts; `repetition`: recognizes a repeated command
 //! * [`remote`]: the same from a machine outside the mesh, which has [`signed`] the release itself
 
 mod omissions;
@@ -80,6 +80,8 @@ pub struct Request {
     pub is_clean: bool,
     /// Whether the error guard leaves this rollout alone.
     pub no_error_guard: bool,
+    /// Whether this rollout goes on without dead servers, and may restart the last one that serves.
+    pub allow_downtime: bool,
     /// Longest wait for other rollouts of the group; `None` refuses the deployment if one is under way.
     pub queue: Option<Duration>,
     /// Rollout that must still be the group's last one when the order is given.
@@ -102,6 +104,7 @@ impl Request {
             builds: false,
             is_clean: false,
             no_error_guard: false,
+            allow_downtime: false,
             queue: None,
             after: None,
             typed: Typed::Here,
@@ -114,6 +117,11 @@ impl Request {
             Typed::Here => names_files(&self.what, &self.asset, &self.image),
             Typed::OnLaptop(upload) => upload.is_some(),
         }
+    }
+
+    fn wanted(&self) -> Wanted<'_> {
+        let (service, version) = (self.service.as_ref(), self.version.as_ref());
+        Wanted { group: &self.group, service, version, is_clean: self.is_clean }
     }
 
     /// Returns the files that a laptop has sent, and checked before.
@@ -143,19 +151,36 @@ pub async fn begin(
         None => (!request.has_files()).then(|| request.what.clone()),
     };
     // Packing can take long, so first refuse what would be refused for any release.
-    let plan = plan::planned(&caller.client, group, None).await?;
-    if let Some(release) = &known
-        && let Some(rollout) =
-            repetition::under_way(caller, request, &plan, (release, direction)).await
-    {
-        return Ok(rollout);
+    let plan = plan::for_request(caller, request, None).await?;
+    let under_way = match direction {
+        Direction::Once => None, // a follower tries no release twice
+        _ => repetition::version_under_way(caller, request, &plan).await,
+    };
+    let check = || {
+        plan::check_plan(&plan, request)?;
+        changes::obstacle(&caller.data_dir, group, &request.what)
+            .map_or(Ok(()), |why| Err(Failed::refused(why)))
+    };
+    if under_way.is_none() {
+        check()?;
     }
-    plan::check_plan(&plan, request)?;
-    changes::obstacle(&caller.data_dir, group, &request.what)
-        .map_or(Ok(()), |why| Err(Failed::refused(why)))?;
     let release = match known {
         Some(release) => release,
-        None => seed_complete(caller, request, source(caller, request, repository).await?).await?,
+        None => {
+            let source =
+                complete(caller, request, source(caller, request, repository).await?).await?;
+            let repeated = match &under_way {
+                Some(version) => repetition::release_of(caller, request, &source, version).await,
+                None => None,
+            };
+            match repeated {
+                Some(release) => release,
+                None => {
+                    under_way.map_or(Ok(()), |_| check())?;
+                    seed(caller, request, source).await?
+                }
+            }
+        }
     };
     turn.map_or(Ok(()), |turn| turn.end(&release))?;
     queue::in_turn(caller, request, || order(caller, request, release.clone(), direction)).await
@@ -187,38 +212,38 @@ async fn order(
     release: String,
     direction: Direction,
 ) -> Result<Accepted, Failed> {
-    let (client, group) = (&caller.client, &request.group);
-    let mut plan = plan::planned(client, group, Some(&release)).await?;
-    if let Some(rollout) =
-        repetition::under_way(caller, request, &plan, (&release, direction)).await
-    {
-        return Ok(rollout);
+    let group = &request.group;
+    let mut plan = plan::for_request(caller, request, Some(&release)).await?;
+    let repeated =
+        repetition::rollout_of(caller, &plan).await.filter(|_| direction != Direction::Once);
+    repetition::check_retry(repeated.as_ref(), &plan)?;
+    if repeated.is_none() {
+        plan.frozen.take_if(|_| direction == Direction::Urgent);
+        plan::announce(caller, &plan)?;
+        changes::describe_hidden(&caller.data_dir, Some(group))
+            .into_iter()
+            .for_each(|warning| caller.tell(|| warning));
     }
-    plan.frozen.take_if(|_| direction == Direction::Urgent);
-    plan::announce(caller, &plan)?;
-    changes::describe_hidden(&caller.data_dir, Some(group))
-        .into_iter()
-        .for_each(|warning| caller.tell(|| warning));
-    let no_error_guard = request.no_error_guard;
-    client
-        .deploy(&DeployRequest {
-            group: group.clone(),
-            release,
-            direction,
-            after: request.after.map(|id| id.to_string()),
-            no_error_guard,
-            person: person(),
-        })
-        .await
+    let order = DeployRequest {
+        group: group.clone(),
+        release,
+        direction,
+        after: request.after.map(|id| id.to_string()),
+        no_error_guard: request.no_error_guard,
+        allow_downtime: request.allow_downtime,
+        person: person(),
+    };
+    let accepted = caller.client.deploy(&order).await?;
+    repetition::tell(caller, repeated, &accepted).await;
+    Ok(accepted)
 }
 
-/// Makes a release of a source, with the `baton.toml` of the last release if it has none. Builds it first if necessary. Returns
-/// the id of the release.
-async fn seed_complete(
+/// Gives a source the `baton.toml` for the group, which is that of the last release if it has none.
+async fn complete(
     caller: &Caller,
     request: &Request,
     mut source: Source,
-) -> Result<String, Failed> {
+) -> Result<Source, Failed> {
     member::choose(caller, &mut source, &request.group, request.service.as_ref()).await?;
     if source.path.is_dir()
         && let Some(from) = definition::complete(caller, &request.group, &source.path).await?
@@ -230,16 +255,20 @@ async fn seed_complete(
             )
         });
     }
-    let (service, version) = (request.service.as_ref(), request.version.as_ref());
-    let wanted = Wanted { group: &request.group, service, version, is_clean: request.is_clean };
-    let files = match build::run(caller, &source, wanted).await? {
+    Ok(source)
+}
+
+/// Makes a release of a source, and builds it first if necessary. Returns the id of the release.
+async fn seed(caller: &Caller, request: &Request, mut source: Source) -> Result<String, Failed> {
+    let files = match build::run(caller, &source, request.wanted()).await? {
         Built::Files(files) => files,
         Built::Release(id) => return Ok(id),
     };
     source.path.clone_from(&files.path);
     omissions::tell(caller, &request.group, &source.path, false);
     let (version, record) = (files.version.clone(), files.record.clone());
-    let seeded = seeding::seed_built(caller, &source, service.cloned(), version, record).await?;
+    let seeded =
+        seeding::seed_built(caller, &source, request.service.clone(), version, record).await?;
     caller.tell(|| seeding::in_words(&seeded));
     files.keep_installed(caller);
     match seeded.obstacle {
@@ -270,8 +299,10 @@ pub async fn start(
     group: GroupName,
     release: String,
     direction: Direction,
+    allow_downtime: bool,
 ) -> Result<Accepted, Failed> {
     let request = DeployRequest {
+        allow_downtime,
         group,
         release,
         direction,
@@ -289,7 +320,9 @@ pub async fn restart(
     node: Option<NodeName>,
 ) -> Result<Accepted, Failed> {
     // Without a plan, the restart is refused, too, and says why.
-    if let Ok(mut plan) = plan::planned(&caller.client, group, None).await {
+    if let Ok(mut plan) = plan::planned(&caller.client, group, None).await
+        && plan.conflict.is_none()
+    {
         plan.unfit.retain(|name, _| node.as_ref().is_none_or(|only| only.as_str() == name));
         plan::check_fitness(&plan)?;
         plan.variables

@@ -20,6 +20,7 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
         release: None,
         directory: None,
         service: service.clone(),
+        allow_downtime: request.allow_downtime,
     };
     let (mut version, mut contents) = (version.clone(), Ok(Vec::new()));
     // A checkout vanishes with this value, and the daemon is still to read it.
@@ -107,10 +108,22 @@ pub async fn planned(
     group: &GroupName,
     release: Option<&str>,
 ) -> Result<Plan, Failed> {
-    let release = release.map(str::to_owned);
-    client
-        .plan(&PlanRequest { group: group.clone(), release, directory: None, service: None })
-        .await
+    client.plan(&question(group, release)).await
+}
+
+/// Like [`planned`], with the consent of a request.
+pub(super) async fn for_request(
+    caller: &Caller,
+    request: &Request,
+    release: Option<&str>,
+) -> Result<Plan, Failed> {
+    let allow_downtime = request.allow_downtime;
+    caller.client.plan(&PlanRequest { allow_downtime, ..question(&request.group, release) }).await
+}
+
+fn question(group: &GroupName, release: Option<&str>) -> PlanRequest {
+    let (group, release) = (group.clone(), release.map(str::to_owned));
+    PlanRequest { group, release, directory: None, service: None, allow_downtime: false }
 }
 
 /// Refuses a rollout that no release could have.
@@ -142,7 +155,7 @@ pub fn check_fitness(plan: &Plan) -> Result<(), Failed> {
     plan.unfitness().map_or(Ok(()), |why| Err(Failed::refused(why)))
 }
 
-fn check_conflict(plan: &Plan) -> Result<(), Failed> {
+pub(super) fn check_conflict(plan: &Plan) -> Result<(), Failed> {
     plan.conflict.clone().map_or(Ok(()), |message| Err(Failed { message, exit: Exit::Conflict }))
 }
 

@@ -15,7 +15,7 @@ use baton_protocol::trust::release::{self, TrustedRelease};
 
 use crate::build;
 use crate::deploy::signed::{self, NewRelease, SignedRelease};
-use crate::deploy::{Request, omissions, plan, queue};
+use crate::deploy::{Request, omissions, plan, queue, repetition};
 use baton_api::caller::{Caller, person};
 use baton_api::client::Client;
 use baton_api::client::remote::{RemoteServer, Stream};
@@ -86,9 +86,18 @@ impl Outside {
     pub async fn begin(&self, caller: &Caller, request: &Request) -> Result<Accepted, Failed> {
         let (Self { signer, server }, group) = (self, &request.group);
         // Packing can take long, so first refuse what would be refused for any release.
-        plan::check_plan(&planned(caller, group, None).await?, request)?;
+        let plan = planned(caller, group, None).await?;
+        let under_way = repetition::version_under_way(caller, request, &plan).await;
+        // A job in the queue uploads any release meanwhile.
+        let under_way = under_way.filter(|_| request.queue.is_none());
+        if under_way.is_none() {
+            plan::check_plan(&plan, request)?;
+        }
         let release = match request.has_files() {
-            true => upload(caller, server, signer, request).await?,
+            true => {
+                upload(caller, server, signer, request, under_way.map(|version| (version, &plan)))
+                    .await?
+            }
             false => {
                 Chosen { id: request.what.clone(), version: request.what.clone(), service: None }
             }
@@ -105,7 +114,11 @@ impl Outside {
         let (signer, group, no_error_guard) =
             (&self.signer, &request.group, request.no_error_guard);
         let plan = planned(caller, group, Some(&release.id)).await?;
-        plan::announce(caller, &plan)?;
+        let repeated = repetition::rollout_of(caller, &plan).await;
+        repetition::check_retry(repeated.as_ref(), &plan)?;
+        if repeated.is_none() {
+            plan::announce(caller, &plan)?;
+        }
 
         let wish = DraftRequest {
             group: group.clone(),
@@ -116,7 +129,9 @@ impl Outside {
         let draft: Draft = caller.client.draft(&wish).await?;
         check_draft(&draft, signer.credential().mesh, (group, no_error_guard), release)?;
         let order = OutsideOrder::sign(signer, draft.statement);
-        caller.client.order_from_outside(&order).await
+        let accepted = caller.client.order_from_outside(&order).await?;
+        repetition::tell(caller, repeated, &accepted).await;
+        Ok(accepted)
     }
 }
 
@@ -184,7 +199,8 @@ fn check_draft(
             if is_wanted
                 && new.group == *group
                 && new.release == id
-                && new.skips_guard == skips_guard =>
+                && new.skips_guard == skips_guard
+                && !new.allow_downtime =>
         {
             Ok(())
         }
@@ -194,24 +210,35 @@ fn check_draft(
     }
 }
 
-/// Makes a release of the source, and sends the chunks that the mesh lacks.
+/// Makes a release of the source, and sends the chunks that the mesh lacks. While a version is `under_way`, any other release is refused
+/// for the conflict of that plan.
 async fn upload(
     caller: &Caller,
     server: &RemoteServer,
     signer: &Signer,
     request: &Request,
+    under_way: Option<(Version, &Plan)>,
 ) -> Result<Chosen, Failed> {
+    let check = |version: Option<&Version>| match &under_way {
+        Some((present, plan)) if version != Some(present) => plan::check_conflict(plan),
+        _ => Ok(()),
+    };
     let source = checked_source(caller, request).await?;
     definition::take_from_project(caller, &source.path)?;
     omissions::tell(caller, &request.group, &source.path, false);
     if source.path.is_file() {
         let file = ReleaseFile::open(&source.path).map_err(Failed::refused)?;
         let header = file.signed.header().map_err(Failed::refused)?;
+        check(Some(&header.version))?;
         let answer = server.send_file(routes::upload(), &source.path, uploaded(caller)).await?;
         return Chosen::uploaded(&header, answer);
     }
     let version = request.version.clone().or_else(|| source.version.clone());
-    let version = version.map_or_else(|| version_of(source.origin.as_ref()), Ok)?;
+    let version = version.map_or_else(
+        || version_of(source.origin.as_ref(), under_way.as_ref().map(|(version, _)| version)),
+        Ok,
+    )?;
+    check(Some(&version))?;
     let new = NewRelease {
         directory: source.path.clone(),
         service: request.service.clone(),
@@ -226,8 +253,18 @@ async fn upload(
     let named = format!("{} {}", release.header().service, release.header().version);
     let file = release.temporary_file();
     release.write(Some(&Bitmap::empty(release.chunks())), &file)?;
-    let chunks = match server.send_file(routes::offer(), &file, |_, _| {}).await? {
+    let chunks = match server
+        .send_file(routes::offer(), &file, |_, _| {})
+        .await
+        .or_else(|failed| check(None).and(Err(failed)))?
+    {
         Offered::Known { release: id, is_identical } => {
+            if !is_identical
+                && request.version.is_none()
+                && source.origin.as_ref().is_none_or(|origin| origin.is_modified)
+            {
+                check(None)?;
+            }
             let files = match is_identical {
                 true => "",
                 false => {
@@ -243,7 +280,7 @@ async fn upload(
             }
             return Ok(Chosen::of(release.header(), id.to_string()));
         }
-        Offered::Missing(chunks) => chunks,
+        Offered::Missing(chunks) => check(None).map(|()| chunks)?,
     };
     let seeded = match send(caller, server, &release, &chunks, &file).await {
         // Some of the chunks that the server had are gone or damaged by now.
@@ -284,10 +321,12 @@ fn uploaded(caller: &Caller) -> impl Fn(u64, u64) + Send + Sync + use<> {
     move |done, total| meter.iter().for_each(|it| it.show(done, total, "bytes uploaded"))
 }
 
-/// Returns the version of a release that nobody named: its commit, or else the time.
-fn version_of(origin: Option<&Origin>) -> Result<Version, Failed> {
+/// Returns the version of a release that nobody named: its commit, or else the version that it may repeat, or the time.
+fn version_of(origin: Option<&Origin>, under_way: Option<&Version>) -> Result<Version, Failed> {
     let commit = origin.filter(|origin| !origin.is_modified).map(Origin::short_commit);
-    let version = commit.map_or_else(|| format!("t{}", since_1970().as_secs()), str::to_owned);
+    let version = commit
+        .or(under_way.map(Version::as_str))
+        .map_or_else(|| format!("t{}", since_1970().as_secs()), str::to_owned);
     version.parse().map_err(Failed::error)
 }
 
@@ -353,6 +392,7 @@ mod tests {
             direction: Direction::Forward,
             person: String::new(),
             skips_guard: false,
+            allow_downtime: false,
         };
         let deploy = draft(Command::CreateRollout(new));
         let v1 = Chosen::of(&packed.header, String::new());

@@ -1,22 +1,24 @@
-//! Command of a laptop that is repeated after a lost connection. The first one may have ended at any point, or may still run
-//! because its server has not noticed the loss. The second one waits for its build, takes its release, and follows its rollout.
+//! Deployment that is repeated, as after a lost connection. The first command may have ended at any point, or may still run
+//! because its server has not noticed the loss. The second one waits for its build and takes its release. The log then decides whether
+//! the second order follows the rollout or tries it again: see [`baton_protocol::fleet::repetition`].
 
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use baton_protocol::fleet::command::{Direction, Order};
-use baton_protocol::fleet::findings::GuardResult;
+use baton_protocol::id::Version;
 
-use super::{Request, Typed};
+use super::{Request, Typed, seeding};
 use crate::build;
-use baton_api::caller::{Caller, person};
+use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
-use baton_api::request::{Accepted, OrderRequest, Which};
-use baton_api::view::{Plan, RolloutState};
+use baton_api::request::{Accepted, Which};
+use baton_api::view::{Plan, RolloutView};
 use baton_files::access::Access;
 use baton_files::file::replace_private;
+use baton_host::store::ReleaseFile;
 use baton_source::upload::cache::Cache;
+use baton_source::{Source, definition};
 
 /// Longest wait for the build of an earlier command.
 const WAITS_FOR: Duration = Duration::from_secs(3600);
@@ -88,39 +90,70 @@ impl Turn {
     }
 }
 
-/// Returns the rollout that is in the way of a plan, if it is that of the wanted release: for a laptop any, and otherwise one that has
-/// failed. That one is resumed, because a person who repeats a deployment may have mended its cause.
-pub(super) async fn under_way(
+async fn in_the_way(caller: &Caller, plan: &Plan) -> Option<RolloutView> {
+    plan.conflict.as_ref()?;
+    caller.client.rollout(&plan.group, &Which::default()).await.ok()
+}
+
+/// Returns the version of the rollout that is in the way of a plan, unless the request cannot mean that release.
+pub(super) async fn version_under_way(
     caller: &Caller,
     request: &Request,
     plan: &Plan,
-    (release, direction): (&str, Direction),
-) -> Option<Accepted> {
-    let rollout = caller.client.rollout(&request.group, &Which::default()).await.ok()?;
-    // To resume would overrule the error guard. A follower tries no release twice, and a resumed rollout keeps its options.
-    let has_failed = rollout.phase == RolloutState::Paused
-        && rollout.awaits_correction
-        && !rollout.back
-        && rollout.error_guard.as_ref().is_none_or(|it| it.result != Some(GuardResult::Failed))
-        && direction != Direction::Once
-        && !request.no_error_guard;
-    if plan.conflict.is_none() || (request.typed == Typed::Here && !has_failed) {
+) -> Option<Version> {
+    let version = in_the_way(caller, plan).await?.version;
+    // A further build of a version has a suffix.
+    let may_be_meant =
+        request.version.as_ref().is_none_or(|named| version.starts_with(named.as_str()));
+    version.parse().ok().filter(|_| may_be_meant)
+}
+
+/// Returns the id of the release with this version, if it was made of the same source. Builds nothing.
+pub(super) async fn release_of(
+    caller: &Caller,
+    request: &Request,
+    source: &Source,
+    version: &Version,
+) -> Option<String> {
+    if definition::needs_build(source).ok()? {
+        let earlier = build::earlier_build(caller, source, request.wanted()).await?;
+        return (earlier.version == *version).then(|| earlier.id.to_string());
+    }
+    if source.path.is_file() {
+        return Some(ReleaseFile::open(&source.path).ok()?.signed)
+            .filter(|signed| signed.header().is_ok_and(|header| header.version == *version))
+            .map(|signed| signed.id().to_string());
+    }
+    if request.version.as_ref().or(source.version.as_ref()).is_some_and(|named| named != version) {
         return None;
     }
-    let releases = caller.client.releases().await.ok()?;
-    let version = releases.iter().find(|it| it.id == release).map_or(release, |it| &it.version);
-    if rollout.phase.is_over()
-        || rollout.version != version
-        || rollout.restart
-        || rollout.settings.is_some()
-    {
-        return None;
-    }
-    let resume = OrderRequest { order: Order::Resume, person: person() };
-    // A task that is not settled refuses this, and the reason of the pause says what to do about it.
-    match has_failed && caller.client.steer(&request.group, &resume).await.is_ok() {
-        true => caller.tell(|| format!("the rollout of {version} had failed, and is tried again")),
-        false => caller.tell(|| format!("the rollout of {version} is under way already")),
-    }
-    Some(Accepted { rollout: Some(rollout.id), ..Accepted::default() })
+    // The store refuses other files under a version that exists.
+    let seeded =
+        seeding::seed(caller, source, request.service.clone(), Some(version.clone())).await;
+    Some(seeded.ok()?.release)
+}
+
+/// Returns the rollout that is in the way of a plan, if it has the planned release.
+pub(super) async fn rollout_of(caller: &Caller, plan: &Plan) -> Option<RolloutView> {
+    in_the_way(caller, plan).await.filter(|rollout| plan.version.as_ref() == Some(&rollout.version))
+}
+
+/// Says what has become of an order, if the mesh has answered with the rollout that was there `before`.
+pub(super) async fn tell(caller: &Caller, before: Option<RolloutView>, accepted: &Accepted) {
+    let Some(before) = before.filter(|rollout| accepted.rollout.as_ref() == Some(&rollout.id))
+    else {
+        return;
+    };
+    let now = caller.client.rollout(&before.group, &Which { id: accepted.rollout.clone() }).await;
+    let state = match before.awaits_correction && now.is_ok_and(|now| !now.awaits_correction) {
+        true => "had failed, and is tried again",
+        false => "is under way already",
+    };
+    caller.tell(|| format!("the {} {state}", before.title()));
+}
+
+/// Refuses the retry of a failed rollout if that would discard a database, which a container may have got since the first attempt.
+pub(super) fn check_retry(repeated: Option<&RolloutView>, plan: &Plan) -> Result<(), Failed> {
+    let is_retry = repeated.is_some_and(|rollout| rollout.awaits_correction);
+    plan.discarded.as_ref().filter(|_| is_retry).map_or(Ok(()), |why| Err(Failed::refused(why)))
 }

@@ -61,10 +61,18 @@ pub async fn install(
         )));
     }
     let file = path(group);
+    let before = std::fs::read(&file).ok();
     let written = baton_host::older_systemd::fitted(&text(settings))
         .and_then(|it| Access::Public.write(&file, &*it));
     written.map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
     let unit = name(group);
+    // A restart would break off the build that the same command has begun.
+    if before == std::fs::read(&file).ok()
+        && crate::build::is_under_way(group)
+        && systemctl(&["is-active", &unit]).is_ok()
+    {
+        return Ok(unit);
+    }
     let _ = state::remove(&caller.data_dir, group); // that of an earlier unit, if any
     let started = systemctl(&["daemon-reload"])
         .and_then(|()| systemctl(&["enable", &unit]))

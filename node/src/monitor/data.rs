@@ -36,21 +36,26 @@ async fn expected(node: &NodeHandle, id: NodeId) -> Option<Vec<String>> {
     let groups = node.look(move |this, _| {
         let own = this.fleet().groups().iter().filter(|(_, it)| it.members.contains_key(&id));
         Vec::from_iter(own.map(|(name, it)| {
-            (
-                name.clone(),
-                it.settings.definition.clone().unwrap_or_default().layout.persist,
-                it.stable,
-            )
+            (name.clone(), it.settings.definition.clone().unwrap_or_default().layout, it.stable)
         }))
     });
     let (groups, store) = (groups.await?, node.store());
     let places = tokio::task::spawn_blocking(move || {
         let mut places = Vec::new();
-        for (group, persist, release) in groups {
+        for (group, layout, release) in groups {
             let image =
                 release.and_then(|it| Places::of(&store.tree(it).ok()?).ok()).unwrap_or_default();
             let volumes = image.volumes().into_iter().map(|it| it.display().to_string());
-            places.extend(persist.into_iter().chain(volumes).map(|it| format!("{it} ({group})")));
+            let has_home = release.is_some() && layout.port.is_some() && layout.kind.is_none();
+            let home = has_home.then(|| baton_service::home::usual(&group).display().to_string());
+            places.extend(
+                layout
+                    .persist
+                    .into_iter()
+                    .chain(volumes)
+                    .chain(home)
+                    .map(|it| format!("{it} ({group})")),
+            );
         }
         places
     });

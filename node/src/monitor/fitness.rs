@@ -7,12 +7,14 @@ use baton_protocol::id::{GroupName, NodeId, ReleaseId};
 use baton_protocol::level::Level;
 use futures::future::join_all;
 
-use super::storage;
+use super::{databases, storage};
 use crate::driver::NodeHandle;
 use baton_api::settings::Effects;
+use baton_api::text::{named, overriding};
 use baton_api::view::Plan;
 use baton_service::effect::{Uses, Wishes};
 use baton_service::fitness::{Fitness, Needs};
+use baton_service::home;
 
 /// Beginning of the question. The name of the group follows.
 const QUESTION: &str = "fitness ";
@@ -81,6 +83,23 @@ impl Known {
         storage::check(node, &self.name, &self.servers).await
     }
 
+    /// Says that the service keeps data in its home, of which each server has its own.
+    fn unshared_homes(&self, answers: &Answers) -> Option<String> {
+        let found = by_text(answers, |fitness| {
+            let paths =
+                Vec::from_iter(fitness.data.iter().filter(|path| home::is_managed(path)).cloned());
+            Vec::from_iter((!paths.is_empty()).then(|| named(&paths)))
+        });
+        (self.servers.len() > 1 && !self.has_separate_files() && !found.is_empty()).then(|| {
+            format!(
+                "the service keeps data in its HOME, which baton copies to no other server ({}). Let it use a database or shared storage, \
+                 or use one server. If separate files are intended: baton group set {} --separate-files",
+                found.join("; "),
+                self.name
+            )
+        })
+    }
+
     fn has_separate_files(&self) -> bool {
         self.wishes.layout.separate_files == Some(true)
     }
@@ -113,7 +132,21 @@ pub(crate) async fn effects(node: &NodeHandle, group: &GroupName) -> Option<Effe
     });
     let without_effect =
         [known.lost_data(&answers, &needs), known.without_effect(&answers, uses.as_ref())];
-    Some(Effects { own_values, without_effect: without_effect.concat(), unshared })
+    let other_data = by_text(&answers, |fitness| {
+        Vec::from_iter((!fitness.data.is_empty()).then(|| named(&fitness.data)))
+    });
+    let unshared = unshared
+        .into_iter()
+        .chain(known.unshared_homes(&answers))
+        .reduce(|all, next| format!("{all}\n{next}"));
+    let overriding = known.wishes.overriding(uses.as_ref());
+    Some(Effects {
+        own_values,
+        without_effect: without_effect.concat(),
+        unshared,
+        other_data,
+        overriding,
+    })
 }
 
 /// Adds what the servers that would start the release say.
@@ -136,6 +169,17 @@ pub(crate) async fn add_to(plan: &mut Plan, node: &NodeHandle, needs: &Needs) {
         plan.own_files.retain(|it| !found.is_shared(it));
     }
     plan.lost_data = known.lost_data(&answers, needs);
+    let replaces_container = |(_, name): &&(NodeId, String)| {
+        plan.restarts.contains(name)
+            && answers
+                .get(name)
+                .and_then(|fitness| fitness.own.as_ref())
+                .is_some_and(|own| own.has_engine())
+    };
+    let servers = Vec::from_iter(known.servers.iter().filter(replaces_container).cloned());
+    databases::add_to(plan, node, &known.name, servers, needs).await;
+    plan.warnings
+        .extend(overriding(known.name.as_str(), &known.wishes.overriding(needs.uses.as_ref())));
     plan.without_effect = known.without_effect(&answers, needs.uses.as_ref());
     plan.unfit =
         answers.iter().filter_map(|(name, it)| Some((name.clone(), it.obstacle(needs)?))).collect();

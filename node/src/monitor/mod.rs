@@ -7,6 +7,7 @@
 
 pub(crate) mod builder;
 pub(crate) mod data;
+mod databases;
 pub(crate) mod deployers;
 pub(crate) mod events;
 pub(crate) mod fitness;

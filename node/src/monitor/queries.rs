@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
-use super::{Monitor, builder, data, deployers, fitness, needs, output, site, storage};
+use super::{Monitor, builder, data, databases, deployers, fitness, needs, output, site, storage};
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
 use baton_api::Question;
 use baton_api::health::{MeshHealth, NodeHealth};
@@ -46,13 +46,7 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
             return QueryReply::Now(question.answer(from, node, &config).unwrap_or_default());
         }
         if let Ok(question) = serde_json::from_slice::<needs::Question>(question) {
-            let Ok(place) = Arc::clone(&looks).try_acquire_owned() else {
-                return QueryReply::Never;
-            };
-            return QueryReply::Later(Box::pin(async move {
-                let _place = place;
-                question.answer().await
-            }));
+            return later(&looks, async move { question.answer().await });
         }
         if question == health::QUESTION {
             let Ok(place) = Arc::clone(&self_checks).try_acquire_owned() else {
@@ -65,14 +59,14 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
             }));
         }
         if question == data::QUESTION {
-            let Ok(place) = Arc::clone(&looks).try_acquire_owned() else {
-                return QueryReply::Never;
-            };
             let config = Arc::clone(&config);
-            return QueryReply::Later(Box::pin(async move {
-                let _place = place;
+            return later(&looks, async move {
                 serde_json::to_vec(&baton_service::data::places(&config).await).unwrap_or_default()
-            }));
+            });
+        }
+        if let Ok(question) = serde_json::from_slice::<databases::Question>(question) {
+            let config = Arc::clone(&config);
+            return later(&looks, async move { question.answer(&config).await });
         }
         if let Some(group) = fitness::group_in(question) {
             let config = Arc::clone(&config);
@@ -108,6 +102,18 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
         };
         QueryReply::Now(answer.unwrap_or_default())
     })
+}
+
+/// Answers with the result of work that waits, if one of the `places` is free.
+fn later(
+    places: &Arc<Semaphore>,
+    work: impl Future<Output = Vec<u8>> + Send + 'static,
+) -> QueryReply {
+    let Ok(place) = Arc::clone(places).try_acquire_owned() else { return QueryReply::Never };
+    QueryReply::Later(Box::pin(async move {
+        let _place = place;
+        work.await
+    }))
 }
 
 /// Answers with the result of work that blocks, if one of the `places` is free.

@@ -2,7 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{PermissionsExt as _, chown, fchown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -21,7 +21,7 @@ const QUOTED_BYTES_MAX: usize = 1000;
 pub(super) const DEFAULT_SITE: &str = "/etc/nginx/sites-enabled/default";
 
 /// Owner and mode of a file, by names, because numbers differ between servers.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Rights {
     pub(super) user: String,
     pub(super) group: String,
@@ -146,6 +146,32 @@ pub(super) fn indented(text: &str) -> String {
 impl Rights {
     pub(super) fn public() -> Self {
         Self { user: "root".to_owned(), group: "root".to_owned(), mode: 0o644 }
+    }
+
+    pub(super) fn of(found: &fs::Metadata) -> Self {
+        let name = |list: &str, id: u32| {
+            entry(list, &id.to_string())
+                .and_then(|fields| fields.into_iter().next())
+                .unwrap_or_else(|| "root".to_owned())
+        };
+        Self {
+            user: name("passwd", found.uid()),
+            group: name("group", found.gid()),
+            mode: found.mode() & 0o7777,
+        }
+    }
+
+    /// Returns the rights that keep out by themselves whom a parent directory with these rights keeps out.
+    pub(super) fn behind(self, parent: &Self) -> Self {
+        if parent.mode & 0o001 != 0 || self.mode & 0o077 == 0 {
+            return self;
+        }
+        let of_group =
+            if self.group == parent.group { self.mode & 0o070 } else { (self.mode & 0o007) << 3 };
+        let of_group = if parent.mode & 0o010 == 0 { 0 } else { of_group };
+        // The owner of a directory can replace what it holds.
+        let user = if self.user == "root" { parent.user.clone() } else { self.user };
+        Self { user, group: parent.group.clone(), mode: self.mode & 0o7700 | of_group }
     }
 
     fn in_words(&self) -> String {

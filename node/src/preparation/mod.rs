@@ -46,6 +46,11 @@ pub struct Request {
 }
 
 impl Request {
+    /// Returns whether a server needs more than baton itself.
+    pub fn asks_for_anything(&self) -> bool {
+        self.kind.is_some() || self.like.is_some() || self.front.is_some() || self.outer.is_some()
+    }
+
     /// Returns the request that asks for nothing.
     pub fn of(group: &GroupName) -> Self {
         Self {

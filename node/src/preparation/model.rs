@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
 use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
@@ -161,28 +160,40 @@ impl Model {
         }
     }
 
-    fn rights(&mut self, found: &Metadata) -> Rights {
-        let name = |list: &str, id: u32| {
-            entry(list, &id.to_string())
-                .and_then(|it| it.into_iter().next())
-                .unwrap_or_else(|| "root".to_owned())
-        };
-        let rights = Rights {
-            user: name("passwd", found.uid()),
-            group: name("group", found.gid()),
-            mode: found.mode() & 0o7777,
-        };
+    /// Returns the rights for a copy at `to`, and adds its parents: often only a closed directory protects a secret.
+    fn rights_at(&mut self, found: &Metadata, (from, to): (&Path, &Path)) -> Rights {
+        to.parent().into_iter().for_each(|parent| self.add_directory(parent));
+        // A link leads through directories that the copy does not get.
+        let real = from.canonicalize().unwrap_or_default();
+        let passed = real
+            .ancestors()
+            .skip(1)
+            .filter(|parent| !to.starts_with(parent))
+            .filter_map(|parent| parent.metadata().ok());
+        let rights =
+            passed.fold(Rights::of(found), |rights, parent| rights.behind(&Rights::of(&parent)));
         self.groups.extend(entry("group", &rights.group));
         self.add_user(&rights.user);
         rights
     }
 
     fn add_directory(&mut self, path: &Path) {
-        let Ok(found) = path.metadata() else { return };
-        let rights = self.rights(&found);
-        if self.directories.iter().all(|(it, _)| it != path) {
+        let is_new = |model: &Self| model.directories.iter().all(|(known, _)| known != path);
+        let Some(found) = path.metadata().ok().filter(|_| is_new(self)) else { return };
+        let rights = self.rights_at(&found, (path, path));
+        // It may be the home of its owner, and have been added with that user.
+        if is_new(self) {
             self.directories.push((path.to_owned(), rights));
         }
+    }
+
+    /// Returns the rights for a new entry of this server. A parent that exists here stays as it is, and may be more open than the model's.
+    fn rights_here(&self, path: &Path, rights: &Rights) -> Rights {
+        let differing = self.directories.iter().filter(|(parent, theirs)| {
+            path.starts_with(parent)
+                && parent.metadata().is_ok_and(|found| Rights::of(&found) != *theirs)
+        });
+        differing.fold(rights.clone(), |rights, (_, parent)| rights.behind(parent))
     }
 
     fn add_file(&mut self, from: &Path, to: &Path, is_secret: bool) {
@@ -191,7 +202,7 @@ impl Model {
         }
         match read(from) {
             Ok((found, text)) => {
-                let rights = self.rights(&found);
+                let rights = self.rights_at(&found, (from, to));
                 self.files.push(NewFile { path: to.to_owned(), text, rights, is_secret });
             }
             Err(error) => self.left_out.push((to.to_owned(), error.to_string())),
@@ -212,8 +223,9 @@ impl Model {
         let mut directories =
             Vec::from_iter(self.directories.iter().filter(|(path, _)| is_missing(path)).cloned());
         directories.sort_by(|a, b| a.0.cmp(&b.0));
-        plan.changes
-            .extend(directories.into_iter().map(|(path, rights)| Change::Directory(path, rights)));
+        plan.changes.extend(directories.into_iter().map(|(path, rights)| {
+            Change::Directory(path.clone(), self.rights_here(&path, &rights))
+        }));
         for file in &self.files {
             // A unit may come from a package, and then lies elsewhere.
             let unit = file
@@ -223,9 +235,11 @@ impl Model {
                 .map(|it| Path::new("/lib/systemd/system").join(it));
             match [Some(&file.path), unit.as_ref()].into_iter().flatten().find(|it| !is_missing(it))
             {
-                None => plan
-                    .changes
-                    .push(Change::File(NewFile { is_secret: self.may_hide(file), ..file.clone() })),
+                None => plan.changes.push(Change::File(NewFile {
+                    is_secret: self.may_hide(file),
+                    rights: self.rights_here(&file.path, &file.rights),
+                    ..file.clone()
+                })),
                 Some(own) if read(own).is_ok_and(|(_, text)| text == file.text) => {}
                 Some(own) => plan.notes.push(format!(
                     "{} differs from that of the other server, and stays as it is",

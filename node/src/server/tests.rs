@@ -121,6 +121,7 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
         after: None,
         person,
         skips_guard: false,
+        allow_downtime: false,
     };
     for (number, operation) in [(1, Operation::Register { header }), (2, deploy)] {
         founder.handle(Input::Operate(RequestId(number), operation));
@@ -141,7 +142,8 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
 #[test]
 fn a_plan_warns_of_a_balancer_that_nobody_reads_or_that_does_not_ask_the_agent() {
     let warnings = |founder: &Founder| {
-        let plan = view::plan(&founder.node, founder.now, &web(), &Planned::Nothing).unwrap();
+        let plan =
+            view::plan(&founder.node, founder.now, &web(), &Planned::Nothing, false).unwrap();
         plan.warnings.join("\n")
     };
     let unread = warnings(&Founder::new(Vec::new()));

@@ -125,7 +125,9 @@ impl DesiredState {
             held: held.map(|(permit, step)| held_permit(group, permit, step)),
             watched: group.is_watched(),
             is_behind: group.behind().is_some(),
-            may_be_down: group.policy.max_unavailable.allow_downtime,
+            is_retry: group.is_retrying(),
+            may_be_down: group.policy.max_unavailable.allow_downtime
+                || (group.has_consent(fleet.level()) && group.counted().count() == 1),
             has_hooks: false,
             has_port: false,
             persist: Vec::new(),

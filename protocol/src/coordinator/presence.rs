@@ -7,7 +7,7 @@ use super::evidence::Evidence;
 use crate::agent::balancer::Traffic;
 use crate::agent::report::Condition;
 use crate::fleet::Fleet;
-use crate::fleet::absence::Presence;
+use crate::fleet::absence::{ABSENT_AFTER_MIN, Presence};
 use crate::fleet::convergence::CatchUp;
 use crate::fleet::group::Group;
 use crate::id::{GroupName, NodeId};
@@ -19,17 +19,22 @@ pub(super) const FAREWELL: Duration = Duration::from_secs(3);
 
 impl Evidence {
     /// Returns the members that have been silent for the group's `absent_after`, and to which every balancer is seen to send
-    /// nothing. Without a reading, there are none.
+    /// nothing. Without a reading, there are none. A person's consent to downtime shortens the silence, and needs no balancer.
     pub(super) fn missing(
         &self,
         now: Instant,
         fleet: &Fleet,
         (name, group): (&GroupName, &Group),
     ) -> BTreeSet<NodeId> {
-        let Some(after) = group.policy.absent_after.time() else { return BTreeSet::new() };
+        // The way back leaves dead servers behind by its own rule.
+        let has_consent = group.has_consent(fleet.level()) && !group.is_going_back();
+        let after = has_consent.then_some(ABSENT_AFTER_MIN).or(group.policy.absent_after.time());
+        let Some(after) = after else { return BTreeSet::new() };
         let silent = self.silent(now, fleet).into_iter().filter(|it| it.length >= after);
         let is_unused = |node: &NodeId| {
-            self.is_cut_off(now, fleet, name, *node) || mutant::active(Mutant::AbsentWhileUsed)
+            self.is_cut_off(now, fleet, name, *node)
+                || (has_consent && !group.is_watched())
+                || mutant::active(Mutant::AbsentWhileUsed)
         };
         silent
             .map(|it| it.node)
@@ -68,8 +73,9 @@ impl Evidence {
         fleet: &Fleet,
         (name, group): (&GroupName, &Group),
     ) -> Option<CatchUp> {
-        let stable =
-            group.stable.filter(|_| group.is_settled() && group.planned_limit().is_ok())?;
+        let stable = group
+            .stable
+            .filter(|_| group.is_settled() && group.planned_limit(fleet.level()).is_ok())?;
         let needs_permit = |node: &NodeId| {
             let (report, member) = (self.fresh(now, fleet, *node)?, group.members.get(node)?);
             let service = report.services.get(name)?;

@@ -198,6 +198,7 @@ impl FirstGroup {
             watchers,
             health: Default::default(),
             switches_files: false,
+            protects_databases: false,
             balancers: Default::default(),
             settings: Settings::default(),
         }
@@ -246,6 +247,7 @@ impl From<FirstRollout> for Rollout {
             urgent,
             tasks,
             skips_guard: false,
+            only: None,
             catches_up: false,
             settings: None,
             resumed_at: Default::default(),

@@ -190,7 +190,11 @@ pub(super) fn describe(
                 Direction::Urgent => "ignore freeze windows, and roll out",
             };
             let guard = if new.skips_guard { ", without the error guard" } else { "" };
-            (Some(&new.person), format!("{verb} {} on {}{guard}", release(&new.release), new.group))
+            let downtime = if new.allow_downtime { ", with downtime if necessary" } else { "" };
+            (
+                Some(&new.person),
+                format!("{verb} {} on {}{guard}{downtime}", release(&new.release), new.group),
+            )
         }
         Command::Decide(decision) => {
             let verdict = decision.verdict.as_ref()?;

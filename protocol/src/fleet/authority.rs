@@ -91,7 +91,9 @@ impl Command {
             | Self::Quarantine { group, .. }
             | Self::Balancers(BalancerCommand::Forget { group, .. })
             | Self::SettleTask { group, .. } => Authority::Operator(Some(group)),
-            Self::CreateRollout(new) if new.direction == Direction::Urgent => {
+            Self::CreateRollout(new)
+                if new.direction == Direction::Urgent || new.allow_downtime =>
+            {
                 Authority::Operator(Some(&new.group))
             }
             Self::CreateRollout(new) => Authority::Deployer(new),
@@ -361,6 +363,7 @@ mod tests {
             direction: Direction::Back,
             person: String::new(),
             skips_guard: false,
+            allow_downtime: false,
         };
         let deploy = || Command::CreateRollout(new.clone());
         for other in [ci("other", "web"), ci(&service, "db")] {
@@ -447,6 +450,7 @@ mod tests {
             direction: Direction::Back,
             person: String::new(),
             skips_guard: false,
+            allow_downtime: false,
         };
         let all = operator(Scope::All);
         let signed = mesh.sign(2, Some(&all), Command::CreateRollout(new));

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::fleet::Fleet;
 use crate::fleet::event::Refusal;
-use crate::fleet::group::Group;
+use crate::fleet::group::{Group, Standing};
 use crate::fleet::permit::{Permit, PermitKind};
 use crate::fleet::policy::{Cap, CapError};
 use crate::fleet::way_back::WayBack;
@@ -65,18 +65,22 @@ impl Allowance<'_> {
 
 impl Group {
     /// Returns the cap for rollouts. A single server that runs two instances side by side has no downtime to allow.
-    fn cap(&self) -> Cap {
+    fn cap(&self, level: Level) -> Cap {
         let cap = self.policy.max_unavailable;
-        let is_seamless = self.members.values().all(|it| it.ports.side_by_side.is_some());
-        Cap { allow_downtime: cap.allow_downtime || is_seamless, ..cap }
+        // No rollout reaches a server that is out of the count, and a dead one cannot report a second port.
+        let is_seamless = self.members.values().all(|member| {
+            let is_out = matches!(member.standing, Standing::Quarantined | Standing::Absent);
+            member.ports.side_by_side.is_some() || (is_out && level >= Level::SIXTH)
+        });
+        Cap { allow_downtime: cap.allow_downtime || is_seamless || self.has_consent(level), ..cap }
     }
 
     /// Returns k(S): the number of members that may be out of service at once.
     ///
     /// # Errors
     /// With the present members, the cap allows nobody to go.
-    pub fn limit(&self) -> Result<u32, CapError> {
-        self.limit_of(self.cap(), self.counted().count())
+    pub fn limit(&self, level: Level) -> Result<u32, CapError> {
+        self.limit_of(self.cap(level), self.counted().count())
     }
 
     /// Returns the limit for so many members. A cap that only the absent ones make impossible, such as 25 % of three, lets
@@ -93,8 +97,8 @@ impl Group {
     /// # Errors
     /// The cap would allow nobody to go. A group whose only member is new is no error, because the first
     /// installation takes nothing down. Neither does a switch of files.
-    pub fn planned_limit(&self) -> Result<u32, CapError> {
-        let cap = self.cap();
+    pub fn planned_limit(&self, level: Level) -> Result<u32, CapError> {
+        let cap = self.cap(level);
         let in_service = self.counted().count();
         match self.limit_of(cap, self.present().count()) {
             Err(CapError::Alone) if in_service == 0 || self.switches_files => Ok(1),
@@ -123,7 +127,7 @@ impl Fleet {
     ) -> Result<Allowance<'a>, CapError> {
         match self.way_back(group).filter(|_| is_for_rollout) {
             Some(way) => Ok(Allowance::WayBack(way)),
-            None => match group.limit() {
+            None => match group.limit(self.level) {
                 Err(CapError::Alone) if is_for_rollout && group.switches_files => {
                     Ok(Allowance::Switches)
                 }

@@ -408,6 +408,9 @@ pub struct NewRollout {
     /// Whether the error guard leaves this rollout alone.
     #[serde(with = "Field::<4>")]
     pub skips_guard: bool,
+    /// Whether this rollout goes on without dead servers, and may restart the last one that serves.
+    #[serde(with = "Field::<6>")]
+    pub allow_downtime: bool,
     /// Person who gave the order.
     pub person: String,
 }

@@ -120,6 +120,7 @@ impl Fleet {
             direction: Direction::Back,
             person: CATCH_UP.to_owned(),
             skips_guard: false,
+            allow_downtime: false,
         };
         let events = self.create_rollout(index, verified, &new)?;
         let rollout = self.active_mut(name)?;

@@ -81,6 +81,9 @@ pub struct Group {
     /// Balancers that are off or lost, and the certificates of each.
     #[serde(with = "Field::<5>")]
     pub balancers: Balancers,
+    /// Whether a deployment stops before it would discard a database in a container. Groups from before the sixth level get a warning.
+    #[serde(with = "Field::<6>")]
+    pub protects_databases: bool,
 }
 
 /// State of a node as a member of a group.
@@ -155,7 +158,11 @@ impl Group {
     /// Returns a new group with the defaults of a level.
     fn begun_at(level: Level) -> Self {
         let zones = if level >= Level::FIFTH { Zones::Keep } else { Zones::Ignore };
-        Self { policy: Policy { zones, ..Policy::default() }, ..Self::new() }
+        Self {
+            policy: Policy { zones, ..Policy::default() },
+            protects_databases: level >= Level::SIXTH,
+            ..Self::new()
+        }
     }
 
     fn new() -> Self {
@@ -175,6 +182,7 @@ impl Group {
             switches_files: false,
             settings: Settings::default(),
             balancers: Balancers::default(),
+            protects_databases: false,
         }
     }
 
@@ -331,7 +339,7 @@ impl Fleet {
             group.active().map_or(Ok(()), |active| Err(active.conflict()))?;
             group.take_service(service, &self.releases);
         }
-        match group.planned_limit() {
+        match group.planned_limit(self.level) {
             // A sole server needs consent to an update, and none to a setting that leaves the cap alone.
             Err(CapError::Alone)
                 if self.level >= Level::FIFTH

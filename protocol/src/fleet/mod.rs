@@ -29,6 +29,7 @@ pub mod cap;
 pub mod command;
 pub mod convergence;
 pub mod departure;
+mod downtime;
 pub mod event;
 pub mod findings;
 pub mod freeze;
@@ -47,6 +48,7 @@ pub mod permit_lifecycle;
 pub mod policy;
 pub mod release;
 pub mod removed_group;
+pub mod repetition;
 pub mod rollout;
 pub mod rollout_lifecycle;
 pub mod roster;
@@ -202,6 +204,7 @@ impl Fleet {
         let outcome = match &verified.refusal {
             Some(reason) => Err(Refusal::NotHeld(reason.clone())),
             None => self.apply_command(index, verified).map(|mut events| {
+                events.extend(self.skip_shares_of_last_servers());
                 events.extend(self.complete_tasks());
                 events
             }),
@@ -224,6 +227,11 @@ impl Fleet {
         let by = verified.by;
         if verified.command.texts().any(|text| text.len() > REASON_BYTES_MAX) {
             return Err(Refusal::Limit(format!("a text has at most {REASON_BYTES_MAX} bytes")));
+        }
+        if self.level >= Level::SIXTH
+            && let Some(repetition) = self.repetition(&verified.command)
+        {
+            return self.repeat(repetition, verified);
         }
         match &verified.command {
             Command::Found { mesh, name, founder, level } => {

@@ -249,9 +249,18 @@ pub enum CapError {
     /// Group with a single member, where any restart is downtime.
     #[error(
         "the group has one server, so an update means downtime. Behind nginx or HAProxy, a new release can start beside the old \
-         one: baton group set GROUP --second-port PORT. Or, to allow the downtime: baton group set GROUP --allow-downtime"
+         one: baton group set GROUP --second-port PORT. Or, to allow the downtime: baton group set GROUP --allow-downtime{}",
+        single_consent()
     )]
     Alone,
+}
+
+/// Names the consent for one rollout. The audit log has the words of refusals, so those of lower levels must stay.
+fn single_consent() -> &'static str {
+    match crate::codec::readable() >= crate::level::Level::SIXTH {
+        true => ". To allow it once, give that option to baton deploy or baton rollback",
+        false => "",
+    }
 }
 
 impl Cap {

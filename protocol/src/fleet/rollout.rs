@@ -68,7 +68,7 @@ pub struct Rollout {
     /// Findings of the leader.
     #[serde(with = "Field::<4>")]
     pub findings: Findings,
-    /// Limits that a person has set for the way back.
+    /// Limits that a person has set for the way back. From the sixth level on, the consent to downtime holds in both directions.
     #[serde(with = "Field::<4>")]
     pub limits: RollbackLimits,
     /// Correction that has ended this rollout.
@@ -80,6 +80,9 @@ pub struct Rollout {
     /// New settings that the rollout brings.
     #[serde(with = "Field::<4>")]
     pub settings: Option<SettingsStep>,
+    /// Only member that a restart is for.
+    #[serde(with = "Field::<6>")]
+    pub only: Option<NodeId>,
 }
 
 /// State of a rollout.

@@ -80,10 +80,11 @@ impl Fleet {
             skips_guard: new.skips_guard,
             resumed_at: LogIndex::default(),
             findings: Findings::default(),
-            limits: RollbackLimits::default(),
+            limits: RollbackLimits { max_unavailable: None, allow_downtime: new.allow_downtime },
             replaced_by: None,
             catches_up: false,
             settings: None,
+            only: None,
         };
         rollout.pause_for_task(None);
         // A restart must not undo the choice of another service whose first release is still to come.
@@ -154,11 +155,13 @@ impl Fleet {
             direction: Direction::Back,
             person,
             skips_guard: false,
+            allow_downtime: false,
         };
         let events = self.create_rollout(index, verified, &new)?;
+        let recorded = only.filter(|_| self.level >= Level::SIXTH);
         let group = self.group_mut(name)?;
         if let Some(rollout) = group.active_mut().filter(|_| is_new) {
-            rollout.restart = true;
+            (rollout.restart, rollout.only) = (true, recorded);
             let members = group.members_mut().iter_mut();
             members
                 .filter(|(node, it)| {
@@ -225,7 +228,7 @@ impl Fleet {
             release.ok_or_else(|| Refusal::Unknown(format!("release {}", new.release)))?;
         let header = &release.header;
         self.check_service((&new.group, group), release)?;
-        group.planned_limit()?;
+        self.check_cap(group, new)?;
         // What a group runs can restart, and be repaired, also after its publisher was revoked.
         if group.stable != Some(new.release) {
             let checked = self.check_publisher(release);
@@ -563,6 +566,7 @@ impl Fleet {
         let revoked = self.check_active(group).err();
         let is_complete = self.is_stage_complete(group) || self.is_under_watch(group);
         let is_fourth = self.level >= Level::FOURTH;
+        let has_failed = self.awaits_correction(group);
         let rollout = self.active_mut(name)?;
         if rollout.id != id {
             return Err(rollout.conflict());
@@ -593,6 +597,9 @@ impl Fleet {
                 return Err(Refusal::Untrusted(error.to_string()));
             }
             resume(rollout)?;
+            if has_failed {
+                self.take_present_settings(name);
+            }
             events.extend(self.try_again(name, id));
         }
         let rollout = self.active_mut(name)?;
@@ -640,14 +647,14 @@ impl Fleet {
     }
 
     /// Checks that the release of a rollout under way may be installed on further servers.
-    fn check_active(&self, group: &Group) -> Result<(), ReleaseError> {
+    pub(super) fn check_active(&self, group: &Group) -> Result<(), ReleaseError> {
         let is_new = |it: &&Rollout| !it.is_back() && group.stable != Some(it.release);
         let release = group.active().filter(is_new).and_then(|it| self.releases.get(&it.release));
         release.map_or(Ok(()), |release| self.check_publisher(release))
     }
 
     /// Clears the failures of a rollout that goes on. The holders try again under the same permits.
-    fn try_again(&mut self, name: &GroupName, rollout: RolloutId) -> Vec<Event> {
+    pub(super) fn try_again(&mut self, name: &GroupName, rollout: RolloutId) -> Vec<Event> {
         let active = self.groups.get_mut(name).and_then(Group::active_mut);
         if let Some(active) = active.filter(|_| self.level >= Level::FOURTH) {
             active.resumed_at = self.applied;
@@ -689,7 +696,7 @@ fn nothing_under_way(name: &GroupName) -> Refusal {
 }
 
 /// Lets a rollout go on in its direction, without the failures so far.
-fn begin_attempt(rollout: &mut Rollout) {
+pub(super) fn begin_attempt(rollout: &mut Rollout) {
     if !rollout.is_back() {
         rollout.failed.clear();
     }

@@ -317,6 +317,7 @@ impl Fleet {
             active.pause_for_task(None); // another one may be left
         }
         group.generation = group.generation.next();
+        self.take_present_settings(name);
         let mut events = self.reassign_permits(name);
         events.extend([Event::RolloutChanged(rollout), Event::GroupChanged(name.clone())]);
         Ok(events)

@@ -2,6 +2,7 @@
 
 mod forms;
 mod refusals;
+mod second_tries;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -204,6 +205,7 @@ impl Mesh {
             direction: Direction::Forward,
             person,
             skips_guard: false,
+            allow_downtime: false,
         };
         let applied = self.say(1, Command::CreateRollout(new));
         assert!(applied.outcome.is_ok(), "{applied:?}");
@@ -221,6 +223,7 @@ impl Mesh {
             direction: Direction::Back,
             person,
             skips_guard: false,
+            allow_downtime: false,
         }
     }
 

@@ -48,6 +48,8 @@ pub struct LimitsOrder {
 pub struct WayBack<'a> {
     group: &'a Group,
     limits: RollbackLimits,
+    /// Cap of the group, or 0 if that lets nobody go.
+    usual_limit: u32,
     /// Number of permits that may be open at once.
     pub limit: u32,
 }
@@ -60,7 +62,7 @@ impl WayBack<'_> {
         out: &BTreeSet<NodeId>,
         node: NodeId,
     ) -> bool {
-        if has_room(self.limit.min(self.group.limit().unwrap_or(0)), out, node) {
+        if has_room(self.limit.min(self.usual_limit), out, node) {
             return true;
         }
         let members = self.group.counted().count().max(1);
@@ -116,7 +118,8 @@ impl Fleet {
         Some(WayBack {
             group,
             limits,
-            limit: limits.max_unavailable.unwrap_or(group.limit().unwrap_or(1)),
+            usual_limit: group.limit(self.level).unwrap_or(0),
+            limit: limits.max_unavailable.unwrap_or(group.limit(self.level).unwrap_or(1)),
         })
     }
 

@@ -220,6 +220,8 @@ pub enum Operation {
         domains: Option<Domains>,
         /// Outer balancer in place of the present one.
         behind: Option<crate::behind::Behind>,
+        /// Further paths in containers whose databases may be discarded; an empty set revokes all.
+        disposable: Option<std::collections::BTreeSet<String>>,
         /// Person who gives the order.
         person: String,
     },
@@ -267,6 +269,8 @@ pub enum Operation {
         after: Option<RolloutId>,
         /// Whether the error guard leaves this rollout alone.
         skips_guard: bool,
+        /// Whether this rollout may restart the last server that serves.
+        allow_downtime: bool,
         /// Person who asked.
         person: String,
     },

@@ -3,12 +3,13 @@
 use crate::codec;
 use crate::fleet::Applied;
 use crate::fleet::balancers::BalancerCommand;
-use crate::fleet::command::{Command, NewRollout};
+use crate::fleet::command::{Command, Direction, NewRollout};
 use crate::fleet::departure::Departure;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
 use crate::fleet::level::Rise;
 use crate::fleet::removed_group::GroupRemoval;
+use crate::fleet::repetition::Repetition;
 use crate::fleet::rollout::Rollout;
 use crate::fleet::settings::SettingsCommand;
 use crate::fleet::settings::definition::{Builder, Definition, DefinitionOrder};
@@ -66,6 +67,11 @@ impl Node {
         }
     }
 
+    /// Returns what a request means for the rollout under way, if that has the same goal.
+    pub fn repetition(&self, operation: Operation) -> Option<Repetition> {
+        self.fleet().repetition(&self.command(operation).ok()?)
+    }
+
     pub(super) fn command(&self, operation: Operation) -> Result<Command, Failure> {
         Ok(match operation {
             Operation::SetGroup { group, change, person } => {
@@ -79,6 +85,7 @@ impl Node {
                 builder,
                 domains,
                 behind,
+                disposable,
                 person,
             } => {
                 let ids = |names: &[NodeName]| {
@@ -90,7 +97,8 @@ impl Node {
                     None => None,
                 };
                 let (servers, balancers) = (ids(&servers)?, ids(&balancers)?);
-                let added = Definition { layout, servers, balancers, builder, domains, behind };
+                let added =
+                    Definition { layout, servers, balancers, builder, domains, behind, disposable };
                 Command::Settings(SettingsCommand::Define(DefinitionOrder { group, added, person }))
             }
             Operation::BalancerOff { node, person } => {
@@ -110,7 +118,15 @@ impl Node {
                 }
                 Command::Register { header }
             }
-            Operation::Deploy { group, release, direction, after, skips_guard, person } => {
+            Operation::Deploy {
+                group,
+                release,
+                direction,
+                after,
+                skips_guard,
+                allow_downtime,
+                person,
+            } => {
                 // The log checks the generation, so it also refuses the order after a rollout that this node does not know yet.
                 let expected = self.generation(&group)?;
                 let last = self.fleet().groups().get(&group).and_then(Group::last_rollout);
@@ -120,12 +136,16 @@ impl Node {
                     let text = format!("{group} has had another rollout meanwhile");
                     return Err(Failure::Conflict(text));
                 }
+                // Below the sixth level, a rollback gets its consent from the order `LimitRollback` that follows.
+                let allow_downtime = allow_downtime
+                    && (direction != Direction::Back || self.fleet().level() >= Level::SIXTH);
                 Command::CreateRollout(NewRollout {
                     group,
                     release,
                     expected,
                     direction,
                     skips_guard,
+                    allow_downtime,
                     person,
                 })
             }

@@ -44,7 +44,15 @@ impl Node {
         // A CI system goes back to an earlier release by running its old job again.
         let known = self.fleet().groups().get(&group);
         let direction = known.map_or(Direction::Forward, |group| group.direction_to(release));
-        let new = NewRollout { group, release, expected, direction, skips_guard, person };
+        let new = NewRollout {
+            group,
+            release,
+            expected,
+            direction,
+            skips_guard,
+            allow_downtime: false,
+            person,
+        };
         let command = Command::CreateRollout(new);
         let allowed = self.fleet().check_level(Level::of_frame(&codec::encode(&command)), &command);
         allowed.map_err(|refusal| Failure::Refused(refusal.to_string()))?;

@@ -49,6 +49,15 @@ impl Server {
         self.shell("systemctl daemon-reload && systemctl start docker").code(0);
     }
 
+    /// Lets an engine that has no images yet use overlayfs, as it does on real servers. Its storage then does not outlast a boot.
+    #[track_caller]
+    pub fn use_overlay(&self, engine: &str) {
+        self.output(match engine {
+            "podman" => "rm -rf /run/containers /run/libpod && mount --mkdir -t tmpfs none /var/lib/containers && sed -i s/vfs/overlay/ /etc/containers/storage.conf",
+            _ => "systemctl stop docker && mount -t tmpfs none /var/lib/docker && sed -i s/vfs/overlay2/ /etc/docker/daemon.json && systemctl start docker",
+        });
+    }
+
     /// Writes the sources of an image to `/root/shop`. Its service answers with its version of two characters.
     #[track_caller]
     pub fn put_image_sources(&self, version: &str) {

@@ -22,6 +22,7 @@ mod maintenance;
 mod other_balancers;
 mod progress;
 mod remote;
+mod repetition;
 mod repositories;
 mod rollouts;
 mod settings;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Mesh whose second node accepts deployments from outside, on this address. That node has no key for orders.
-fn open_mesh() -> (Mesh, String) {
+pub(crate) fn open_mesh() -> (Mesh, String) {
     let mut mesh = Mesh::start(3, "1");
     let address = format!("127.0.0.1:{}", free_port());
     mesh.kill(1);
@@ -26,7 +26,7 @@ fn open_mesh() -> (Mesh, String) {
     (mesh, address)
 }
 
-fn new_key(mesh: &Mesh, name: &str, service: &str, group: &str) -> String {
+pub(crate) fn new_key(mesh: &Mesh, name: &str, service: &str, group: &str) -> String {
     let create = ["credential", "new", name, "--service", service, "--deploy", group];
     mesh.cli(0, &create).code(0).stdout.trim().to_owned()
 }
@@ -232,6 +232,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
         direction: Direction::Forward,
         person: String::new(),
         skips_guard: false,
+        allow_downtime: false,
     };
     let orders = [
         order(LogCommand::CreateRollout(deploy)),

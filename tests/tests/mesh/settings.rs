@@ -15,7 +15,7 @@ fn set(mesh: &Mesh, at: usize, value: &str, options: &str) -> Ended {
 }
 
 /// Returns the value that the process of a service has.
-fn value(mesh: &Mesh, at: usize) -> Option<String> {
+pub(crate) fn value(mesh: &Mesh, at: usize) -> Option<String> {
     let variables =
         std::fs::read_to_string(format!("/proc/{}/environ", mesh.service_pid(at))).ok()?;
     variables.split('\0').find_map(|it| it.strip_prefix("KEY=")).map(str::to_owned)

@@ -7,33 +7,36 @@ use baton_protocol::trust::credential::{Rights, Scope};
 use crate::context::Shared;
 use crate::preparation::{self, Server};
 use crate::ssh::mesh::{Mesh, Step};
-use crate::ssh::setup::Servers;
 use crate::ssh::setup::server::replace_key;
+use crate::ssh::setup::{Connected, Servers};
 
 /// Word that takes the builder from a group.
 pub(super) const NONE: &str = "none";
 
-/// Logs in to the builder. A machine that is not in the mesh yet gets baton first.
+/// Logs in to the builder, which is either a member of the mesh or a new machine. Changes nothing.
 pub(super) async fn enter(
     shared: &Shared,
     mesh: &Mesh,
     group: &GroupName,
     host: &str,
-) -> Result<Server, Failed> {
+) -> Result<(Option<Server>, Option<Connected>), Failed> {
     let is_member = mesh.nodes().await?.iter().any(|it| it.name == host);
-    let entered = match host.parse::<NodeName>() {
-        Ok(name) if is_member => preparation::members(shared, mesh, group, &[name]).await?.pop(),
-        _ => {
-            let mut added =
-                Servers::admit(shared, mesh, vec![host.to_owned()], Vec::new(), false).await?;
-            added.pop().map(|(name, access)| Server {
-                name: name.to_string(),
-                access,
-                reloads: false,
-            })
+    Ok(match host.parse::<NodeName>() {
+        Ok(name) if is_member => {
+            (preparation::members(shared, mesh, group, &[name]).await?.pop(), None)
         }
-    };
-    entered.ok_or_else(|| Failed::error(format!("{host} has not joined the mesh")))
+        _ => {
+            (None, Some(Servers::newcomers(shared, mesh, vec![host.to_owned()], Vec::new()).await?))
+        }
+    })
+}
+
+/// Installs baton on a new builder, and lets it into the mesh.
+pub(super) async fn admit(shared: &Shared, mesh: &Mesh, new: Connected) -> Result<Server, Failed> {
+    let added = new.with_keys(false).add(shared, mesh).await?.pop();
+    let (name, access) =
+        added.ok_or_else(|| Failed::error("the builder has not joined the mesh"))?;
+    Ok(Server { name: name.to_string(), access, reloads: false })
 }
 
 /// Lets the builder sign its releases, and deploy them to this group. It keeps the rights that it has.

@@ -22,7 +22,7 @@ use crate::context::Shared;
 use crate::domain_options::{DomainOptions, Merge};
 use crate::laptop::relay::Relay;
 use crate::output::done;
-use crate::preparation::{self, Consent, Server};
+use crate::preparation::{self, Agreement, Consent, Server};
 use crate::settings::{await_joined, await_serving, view_of, warn_of_effects};
 use crate::ssh::destination;
 use crate::ssh::mesh::Mesh;
@@ -81,6 +81,9 @@ pub struct Options {
     /// Say that each server is meant to have its own files in the paths of --persist; `--separate-files=false` revokes this.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     separate_files: Option<bool>,
+    /// Further SQLite files or directories in the container whose data a deployment may discard, such as /app/cache.db; none revokes all.
+    #[arg(long, value_name = "PATH", value_delimiter = ',')]
+    disposable: Vec<String>,
     /// Value of the placeholder ${NAME} in baton.toml; may be given more than once. For secrets: baton env.
     #[arg(long = "var", value_name = "NAME=VALUE", value_parser = parse_var)]
     vars: Vec<(String, String)>,
@@ -116,6 +119,7 @@ impl Options {
             || self.second_port.is_some()
             || !self.persist.is_empty()
             || self.separate_files.is_some()
+            || !self.disposable.is_empty()
     }
 
     pub fn definition(&self) -> DefinitionRequest {
@@ -128,6 +132,10 @@ impl Options {
             second_port,
             persist,
             separate_files: self.separate_files,
+            disposable: (!self.disposable.is_empty()).then(|| {
+                let paths = self.disposable.iter().map(|path| path.trim().to_owned());
+                paths.filter(|path| !path.eq_ignore_ascii_case(builder::NONE)).collect()
+            }),
             person: person(),
             ..Default::default()
         }
@@ -272,28 +280,43 @@ async fn prepare(
     names.retain(|_| kind.is_some() || behind.is_some());
     let mut servers = preparation::members(shared, mesh, group, &names).await?;
     let host = host.or(before.builder.as_deref().filter(|_| arguments.kind.is_some()));
-    let builder = match host.filter(|it| *it != builder::NONE) {
-        Some(host) => Some(builder::enter(shared, mesh, group, host).await?),
-        None => None,
+    let (mut builder, newcomer) = match host.filter(|it| *it != builder::NONE) {
+        Some(host) => builder::enter(shared, mesh, group, host).await?,
+        None => (None, None),
     };
-    let only_builds =
-        builder.clone().filter(|builder| servers.iter().all(|it| it.name != builder.name));
-    let name = only_builds.as_ref().map(|it| it.name.clone());
-    servers.extend(only_builds);
-    let names_of = |all: &[Server]| Vec::from_iter(all.iter().map(|it| it.name.clone()));
-    let (of_kind, of_front) = (names_of(&servers), names_of(&balancers));
-    servers.extend(balancers.into_iter().filter(|it| !of_kind.contains(&it.name)));
+    let of_front = Vec::from_iter(balancers.iter().map(|it| it.name.clone()));
+    let add = |servers: &mut Vec<Server>, new: Server| {
+        if servers.iter().all(|known| known.name != new.name) {
+            servers.push(new);
+        }
+    };
+    builder.iter().cloned().chain(balancers).for_each(|server| add(&mut servers, server));
     let groups = Some(status.groups.iter().filter_map(|it| it.name.parse().ok()).collect());
     let outer = behind.is_some().then_some(Outer { behind, groups });
-    let request = |server: &Server| Request {
-        port,
-        outer: outer.clone().filter(|_| names.iter().any(|it| it.as_str() == server.name)),
-        kind: kind.filter(|_| of_kind.contains(&server.name)),
-        only_builds: name.as_ref() == Some(&server.name),
-        front: front.clone().filter(|_| of_front.contains(&server.name)),
-        ..Request::of(group)
+    let request = |server: &Server, builder: Option<&Server>| {
+        let serves = names.iter().any(|name| name.as_str() == server.name);
+        let builds = builder.is_some_and(|builder| builder.name == server.name);
+        Request {
+            port,
+            outer: outer.clone().filter(|_| serves),
+            kind: kind.filter(|_| serves || builds),
+            only_builds: builds && !serves,
+            front: front.clone().filter(|_| of_front.contains(&server.name)),
+            ..Request::of(group)
+        }
     };
-    preparation::prepare(shared, servers, request, arguments.consent.yes).await?;
+    let mut agreement = Agreement::from(arguments.consent.yes);
+    if let Some(newcomer) = newcomer {
+        let of_builder = [Request { port, kind, only_builds: true, ..Request::of(group) }];
+        let members =
+            servers.iter().map(|server| (server.clone(), request(server, None))).collect();
+        agreement.ask_first(members, (&newcomer, &of_builder), None).await?;
+        let joined = builder::admit(shared, mesh, newcomer).await?;
+        add(&mut servers, joined.clone());
+        builder = Some(joined);
+    }
+    preparation::prepare(shared, servers, |server| request(server, builder.as_ref()), agreement)
+        .await?;
     let Some(builder) = builder.filter(|_| arguments.builder.is_some()) else { return Ok(None) };
     builder::authorize(shared, mesh, group, &builder).await?;
     Ok(Some(builder.name))

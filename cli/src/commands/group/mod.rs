@@ -202,6 +202,11 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 });
                 groups_table(std::slice::from_ref(it))
                     + &settings_lines(&it.settings)
+                    + if it.policy.as_ref().is_some_and(|policy| policy.allow_downtime) {
+                        "\ndowntime: allowed for each deployment"
+                    } else {
+                        ""
+                    }
                     + &certificate_lines(&it.front.certificates)
                     + &effects_lines(effects)
                     + &data.collect::<String>()
@@ -274,7 +279,13 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             warn_of_effects(shared, &group).await;
         }
         if !definition.persist.is_empty() {
-            shared.tell(|| format!("the services get new paths of persist at their next start: baton restart -g {group}"));
+            let view = view_of(shared, &group).await?;
+            let start = if view.version.is_some() { "restart" } else { "deploy" };
+            let command = crate::settings::retry_command(&view)
+                .unwrap_or_else(|| format!("baton {start} -g {group}"));
+            shared.tell(|| {
+                format!("the services get new paths of persist at their next start: {command}")
+            });
         }
         if let Some(port) = definition.second_port {
             shared.tell(|| format!("a new release now starts beside the old one, and the two take turns on the port and on {port}. Open {port} to the balancer, too"));

@@ -50,7 +50,12 @@ pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcom
     let settings = view_of(shared, &group).await.map(|it| it.settings).unwrap_or_default();
     let has_table = |name: &&String| settings.kind.is_some() || !settings.servers.contains(*name);
     let configured = Vec::from_iter(servers.iter().filter(has_table).map(String::as_str));
-    client.remove_group(&group, &ByPerson { person: person() }).await?;
+    let status = client.status().await?;
+    let is_under_way =
+        status.group(&group).is_none() && status.uncleared.contains_key(group.as_str());
+    if !is_under_way {
+        client.remove_group(&group, &ByPerson { person: person() }).await?;
+    }
     let left = wait_for_servers(&client, &group).await?;
     let mut words = format!("{group} is removed");
     if !left.is_empty() {

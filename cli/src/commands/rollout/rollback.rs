@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::request::LimitsRequest;
+use baton_api::request::{Accepted, LimitsRequest};
 use baton_api::view::{PastRollout, RolloutState, RolloutView};
 use baton_node::deploy;
-use baton_node::deploy::wait::wait;
 use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::id::GroupName;
 
@@ -23,7 +22,7 @@ const PLANNED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Return to the previous release, or to an older one.
 ///
-/// A rollout that is under way turns back. The servers still have the release, so nothing is built or sent.
+/// A rollout that is under way turns back, and a rollback that is under way goes on. The servers still have the release, so nothing is built or sent.
 ///
 /// Examples:
 ///
@@ -74,22 +73,28 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             ..it
         })
     };
-    let target = last.previous.as_ref().filter(|_| last.back).unwrap_or(&last.version);
+    // A leader with 0.5.0 says only that the group goes back.
+    let is_return = last.ordered_back || (last.goes_back && !last.back && last.previous.is_some());
+    let target = last.previous.as_ref().filter(|_| !is_return).unwrap_or(&last.version);
+    let has_target = to.as_ref().is_none_or(|to| to == target);
     // Another order would turn the group toward the release that it is leaving.
-    let is_ordered = has_limits && last.goes_back && to.as_ref().is_none_or(|to| to == target);
+    let is_ordered = has_target && (is_return || (last.goes_back && (last.back || has_limits)));
     // A catch-up changes no release, so the rollout before it is the one to take back.
     if is_ordered || (to.is_none() && !last.over && !last.catches_up) {
-        if !is_ordered {
-            warn_of_tasks(shared, &group, last.previous.as_deref()).await;
+        if is_ordered {
+            shared.tell(|| format!("the {} is under way already", last.title()));
+        } else {
+            warn(shared, &group, last.previous.as_deref()).await;
             order(shared, &group, Order::Rollback).await?;
         }
         set_limits().await?;
-        if no_wait {
+        if no_wait && !is_return {
             return confirm(shared, &group, Order::Rollback).await;
         }
-        return match wait(&caller, &group, Some(last.id), timeout).await? {
+        let under_way = Accepted { rollout: Some(last.id), ..Accepted::default() };
+        return match follow(&caller, shared.output, &group, under_way, no_wait, timeout).await? {
             // Here a rollback is the requested result, not a failure.
-            Exit::RolledBack if last.back || !is_ordered => Ok(Exit::Done),
+            Exit::RolledBack if !is_return => Ok(Exit::Done),
             other => Ok(other),
         };
     }
@@ -97,20 +102,25 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         Some(version) => version,
         None => before(&last, &past(shared, &group).await?)?,
     };
-    warn_of_tasks(shared, &group, Some(&version)).await;
-    let started = deploy::start(&caller, group.clone(), version.clone(), Direction::Back).await?;
+    warn(shared, &group, Some(&version)).await;
+    let started =
+        deploy::start(&caller, group.clone(), version.clone(), Direction::Back, allow_downtime)
+            .await?;
     shared.tell(|| format!("{group} goes back to {version}"));
     set_limits().await?;
     follow(&caller, shared.output, &group, started, no_wait, timeout).await
 }
 
-/// Names the tasks that have run since a version. Without a plan, the order that follows says what is wrong.
-async fn warn_of_tasks(shared: &Shared, group: &GroupName, version: Option<&str>) {
+/// Names the tasks that have run since a version, and the data that a restart discards. Without a plan, the order that follows says what is wrong.
+async fn warn(shared: &Shared, group: &GroupName, version: Option<&str>) {
     let client = shared.client();
     let plan =
         tokio::time::timeout(PLANNED_WITHIN, deploy::plan::planned(&client, group, version)).await;
-    if let Some(tasks) = plan.ok().and_then(Result::ok).and_then(|it| it.tasks_since) {
-        tell_line(&format!("warning: {tasks}"));
+    if let Ok(Ok(plan)) = plan {
+        plan.tasks_since
+            .iter()
+            .chain(&plan.lost_data)
+            .for_each(|text| tell_line(&format!("warning: {text}")));
     }
 }
 

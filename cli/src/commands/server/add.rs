@@ -15,7 +15,7 @@ use crate::context::Shared;
 use crate::group_option::GroupOption;
 use crate::laptop::relay::Relay;
 use crate::output::done;
-use crate::preparation::{self, Consent, Server};
+use crate::preparation::{self, Agreement, Consent, Server};
 use crate::settings::{await_joined, await_serving, view_among, warn_of_effects};
 use crate::ssh::destination;
 use crate::ssh::mesh::Mesh;
@@ -23,7 +23,7 @@ use crate::ssh::setup::Servers;
 
 /// Add servers to a group, and wait until they serve.
 ///
-/// A machine that is not in the mesh yet gets baton over ssh first. If the group has a --kind or --behind, or with --like, the command shows what
+/// A machine that is not in the mesh yet gets baton over ssh. If the group has a --kind or --behind, or with --like, the command first shows what
 /// it will change on the servers, and asks once. Each server gets the group's release and its secrets, and enters its balancer.
 ///
 /// Examples:
@@ -88,23 +88,31 @@ pub async fn run(
         outer,
         ..Request::of(group)
     };
-    let prepares = consent.prepares()
-        && (request.kind.is_some() || request.like.is_some() || request.outer.is_some());
+    let prepares = consent.prepares() && request.asks_for_anything();
     let mut entered = if prepares {
         preparation::members(shared, &mesh, group, &servers).await?
     } else {
         Vec::new()
     };
-    if !new.is_empty() {
-        for (name, access) in Servers::admit(shared, &mesh, new, package, true).await? {
+    let mut agreement = Agreement::from(consent.yes);
+    if let Some(first) = new.first().cloned() {
+        let new = Servers::newcomers(shared, &mesh, new, package).await?;
+        if prepares {
+            let members = entered.iter().map(|server| (server.clone(), request.clone())).collect();
+            agreement.ask_first(members, (&new, std::slice::from_ref(&request)), None).await?;
+        }
+        let gives_key = crate::deployers::ask(shared, &mesh, &first, consent.yes).await;
+        let mut joined = Vec::new();
+        for (name, access) in new.add(shared, &mesh).await? {
             let reloads = settings.servers.contains(name.as_str());
-            entered.push(Server { name: name.to_string(), access, reloads });
+            joined.push(Server { name: name.to_string(), access, reloads });
             servers.push(name);
         }
-        crate::deployers::offer(shared, &mesh, &entered, consent.yes).await?;
+        crate::deployers::offer(shared, &mesh, &joined, gives_key).await?;
+        entered.extend(joined);
     }
     if prepares {
-        preparation::prepare(shared, entered, |_| request.clone(), consent.yes).await?;
+        preparation::prepare(shared, entered, |_| request.clone(), agreement).await?;
     }
     if let Mesh::There(server) = &mesh {
         let names = Vec::from_iter(servers.iter().map(NodeName::as_str)).join(",");

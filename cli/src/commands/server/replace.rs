@@ -9,13 +9,14 @@ use baton_node::preparation::Request;
 use baton_node::preparation::front::Front;
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::membership::FULL_MESH_MAX;
+use baton_protocol::trust::certificate::MemberRole;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::context::Shared;
 use crate::domain_options::certificate_among;
 use crate::output::{done, show};
-use crate::preparation::{self, Server};
+use crate::preparation::{self, Agreement, Server};
 use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::setup::Servers;
 use crate::ssh::setup::server::replace_key;
@@ -93,8 +94,20 @@ async fn by_ssh(
         (Some(old), id) => id.as_ref() == Some(&old.id),
         (None, _) => true,
     };
-    if let Some(old) = present.filter(|_| !is_repeated) {
-        check_dead(&status, old)?;
+    let old = present.filter(|_| !is_repeated);
+    old.map_or(Ok(()), |old| check_dead(&status, old))?;
+    let mut groups = Vec::new();
+    for group in &(&roles.serves | &roles.balances) | &roles.builds {
+        let request = request(shared, &status, name, &Succession::of(&roles, &group, name)).await;
+        groups.push((group, request));
+    }
+    let requests = Vec::from_iter(groups.iter().filter_map(|(_, request)| request.clone()));
+    let mut agreement = Agreement::from(yes);
+    agreement.ask_first(Vec::new(), (&new, &requests), old.map(|_| name)).await?;
+    let lacks_key = roles.role == MemberRole::Member
+        && roles.key.as_ref().is_none_or(|rights| rights.services.is_empty());
+    let gives_key = lacks_key && crate::deployers::ask(shared, &mesh, &host, yes).await;
+    if old.is_some() {
         let permit: Option<String> = mesh.take(Step::MakeRoom(name.clone())).await?;
         shared.tell(|| format!("the old {name} is out of the mesh"));
         lines.extend(permit.map(|it| open_permit(name, &it)));
@@ -112,14 +125,19 @@ async fn by_ssh(
         laptop.note(|project| project.forget(name.as_str()))?;
     }
     let server = Server { name: successor.to_string(), access, reloads: false };
-    crate::deployers::offer(shared, &mesh, std::slice::from_ref(&server), yes).await?;
+    crate::deployers::offer(shared, &mesh, std::slice::from_ref(&server), gives_key).await?;
     let mut told = Vec::new();
-    for group in &(&roles.serves | &roles.balances) | &roles.builds {
+    for (group, request) in groups {
         let succession = Succession::of(&roles, &group, &successor);
-        match request(shared, &status, name, &succession).await {
+        match request {
             Some(request) => {
-                _ = preparation::prepare(shared, vec![server.clone()], |_| request.clone(), yes)
-                    .await?
+                _ = preparation::prepare(
+                    shared,
+                    vec![server.clone()],
+                    |_| request.clone(),
+                    agreement.clone(),
+                )
+                .await?
             }
             None => {
                 lines.push(by_hand(&group, &succession));

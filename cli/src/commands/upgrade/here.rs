@@ -37,6 +37,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// Installs the package, unless its program is installed already.
 pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> Outcome {
     let version = &package.version;
+    let _turn = await_turn(shared)?;
     let mut signals = Signals::catch()?;
     let status = shared.client().status().await?;
     let server = status
@@ -104,9 +105,9 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
         }
     };
     finish(shared, &mut signals, id, &server).await?;
-    keep_old(shared, &server, (&old, &previous))?;
+    let which = if keep_old(shared, &server, (&old, &previous))? { "the old" } else { "this" };
     tell_line(&format!(
-        "{server} runs baton {version}, and keeps the old package as {}",
+        "{server} runs baton {version}, and keeps {which} package as {}",
         previous.display()
     ));
     // The command that has started this one may be too old to say it.
@@ -115,13 +116,32 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
     Ok(Exit::Done)
 }
 
-/// Makes the package that was replaced the one to go back to.
-fn keep_old(shared: &Shared, server: &str, (old, previous): (&Path, &Path)) -> Result<(), Failed> {
+/// Waits for an upgrade that still runs, as in another terminal. It would look like an interrupted one, and be installed twice.
+fn await_turn(shared: &Shared) -> Result<File, Failed> {
+    let path = shared.data_dir.join("upgrade.lock");
+    let failed = |error| Failed::error(format!("{}: {error}", path.display()));
+    let lock = access::Access::Private.file(&path).map_err(failed)?;
+    if lock.try_lock().is_err() {
+        tell_line("waits for an upgrade that is under way on this server");
+        lock.lock().map_err(failed)?;
+    }
+    Ok(lock)
+}
+
+/// Makes the package that was replaced the one to go back to, and returns whether it did. After the way back, `previous` stays as it
+/// is: otherwise the same command, repeated, would install the version that the person has just left.
+fn keep_old(
+    shared: &Shared,
+    server: &str,
+    (old, previous): (&Path, &Path),
+) -> Result<bool, Failed> {
+    let has_gone_back = Package::read(previous)
+        .is_ok_and(|package| is_installed(shared, &package).unwrap_or(false));
     let kept =
-        std::fs::rename(old, previous).and_then(|()| File::open(&shared.data_dir)?.sync_all());
-    kept.map_err(|error| {
-        Failed::error(format!("{server} is upgraded, but {}: {error}", old.display()))
-    })
+        if has_gone_back { std::fs::remove_file(old) } else { std::fs::rename(old, previous) };
+    kept.and_then(|()| File::open(&shared.data_dir)?.sync_all()).map(|()| !has_gone_back).map_err(
+        |error| Failed::error(format!("{server} is upgraded, but {}: {error}", old.display())),
+    )
 }
 
 /// Compares the programs, too, because two builds may have the same version.

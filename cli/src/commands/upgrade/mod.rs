@@ -21,9 +21,12 @@ use crate::ssh::mesh::Mesh;
 use crate::ssh::{self, Remote, destination};
 
 /// Runs the program of a package that is unpacked on a server. A program that does not work there fails before anything has changed. If
-/// it is too old to have this command, the installed one runs.
+/// it is too old to have this command, the installed one runs. That also goes back to the kept package, which 0.5.0 would overwrite.
 const ON_SERVER: &str = r#""$program" --version >/dev/null
 "$program" help upgrade >/dev/null 2>&1 || program=/usr/bin/baton
+for kept in /var/lib/baton/previous.deb /var/lib/baton/previous-baton; do
+  if [ -f $kept ] && [ "$(sha256sum <$kept)" = "$(sha256sum <"$file")" ]; then program=/usr/bin/baton; fi
+done
 "$program" upgrade --here "$file""#;
 
 /// Install a package of baton on all servers, one after the other. The services keep running.

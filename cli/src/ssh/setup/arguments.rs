@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use baton_api::exit::Failed;
-use baton_protocol::id::NodeName;
 use baton_protocol::trust::certificate::MemberRole;
 use clap::ArgGroup;
 
@@ -42,21 +41,15 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Installs baton on machines, and lets them into the mesh. Returns their names there, and the way to each.
-    pub async fn admit(
+    /// Logs in to machines that are to become members, and checks their systems and names. Changes nothing.
+    pub async fn newcomers(
         shared: &Shared,
         mesh: &Mesh,
         hosts: Vec<String>,
         package: Vec<PathBuf>,
-        gives_keys: bool,
-    ) -> Result<Vec<(NodeName, Mesh)>, Failed> {
+    ) -> Result<Connected, Failed> {
         let taken = Vec::from_iter(mesh.nodes().await?.into_iter().map(|it| it.name));
-        Self::enter(shared, mesh, Self::members(hosts, package))
-            .await?
-            .checked(&taken)?
-            .with_keys(gives_keys)
-            .add(shared, mesh)
-            .await
+        Self::enter(shared, mesh, Self::members(hosts, package)).await?.checked(&taken)
     }
 
     /// Logs in to machines that are to get into the mesh. Changes nothing.

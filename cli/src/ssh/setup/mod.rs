@@ -9,6 +9,7 @@ mod founder;
 mod host;
 mod inventory;
 pub mod known;
+mod preview;
 pub mod server;
 
 use std::future::Future;

@@ -136,6 +136,7 @@ pub(crate) fn roll_out(fleet: &mut Fleet, setting: &mut Setting) {
         direction: Direction::Forward,
         person: String::new(),
         skips_guard: false,
+        allow_downtime: false,
     };
     assert!(say(fleet, 0, Command::CreateRollout(new)));
     setting.rollout = RolloutId(fleet.applied());

@@ -462,7 +462,7 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
     let fleet = this.fleet();
     let evidence = this.coordinator().map(|coordinator| coordinator.evidence());
     let view = |(group_name, group): (&GroupName, &Group)| {
-        let (limit, counted) = (group.planned_limit(), group.counted().count());
+        let (limit, counted) = (group.planned_limit(fleet.level()), group.counted().count());
         let stable = group.stable.and_then(|release| fleet.releases().get(&release));
         let quarantined = group.members.keys().filter(|node| is_quarantined(group, **node));
         let outdated = group.members.iter().filter_map(|(node, member)| {

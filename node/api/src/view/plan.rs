@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use baton_protocol::agent::balancer::AgentLink;
 use baton_protocol::agent::report::MemoryShortage;
@@ -11,7 +12,7 @@ use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::command::{Direction, NewRollout};
 use baton_protocol::fleet::event::Refusal;
 use baton_protocol::fleet::group::{Group, Standing};
-use baton_protocol::fleet::policy::CapError;
+use baton_protocol::fleet::policy::{CapError, Strategy};
 use baton_protocol::fleet::rollout::{Rollout, RolloutPhase};
 use baton_protocol::fleet::task::{Task, TaskOutcome};
 use baton_protocol::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName};
@@ -132,6 +133,9 @@ pub struct Plan {
     /// Servers on which the release would not start, each with the reason. The release is refused.
     #[serde(default)]
     pub unfit: BTreeMap<String, String>,
+    /// Databases that the rollout would discard with their containers, as the reason to refuse it.
+    #[serde(default)]
+    pub discarded: Option<String>,
 }
 
 impl Plan {
@@ -151,9 +155,10 @@ impl Plan {
             .collect()
     }
 
-    /// Returns why the release would not start on some servers.
+    /// Returns why the release would not start on some servers, or must not replace their containers.
     pub fn unfitness(&self) -> Option<String> {
-        (!self.unfit.is_empty()).then(|| Self::by_text(self.unfit.iter()).join("; "))
+        let unfit = (!self.unfit.is_empty()).then(|| Self::by_text(self.unfit.iter()).join("; "));
+        unfit.or_else(|| self.discarded.clone())
     }
 
     /// Returns the plan for a release with these traits, which the log does not have.
@@ -204,11 +209,14 @@ pub fn plan(
     now: Instant,
     group_name: &GroupName,
     planned: &Planned,
+    allow_downtime: bool,
 ) -> Result<Plan, String> {
     let fleet = this.fleet();
     let group = fleet.groups().get(group_name).ok_or_else(|| {
         format!("there is no group {group_name}; to list the groups: baton group list. To make one: baton group create. After a change of node.toml: baton config reload")
     })?;
+    let consented = allow_downtime.then(|| with_consent(this, now, group));
+    let group = consented.as_ref().unwrap_or(group);
     let release = match planned {
         Planned::Release(text) | Planned::NewOrEarlier(text) => {
             Some(find_release(this, group_name, text).ok_or_else(|| {
@@ -232,7 +240,7 @@ pub fn plan(
         installs: Vec::new(),
         restarts: Vec::new(),
         is_files: false,
-        only_switches: group.switches_files && group.limit() == Err(CapError::Alone),
+        only_switches: group.switches_files && group.limit(fleet.level()) == Err(CapError::Alone),
         side_by_side: Vec::new(),
         keep_seconds: switches.then_some(group.policy.keep.as_secs()),
         current: Vec::new(),
@@ -245,7 +253,7 @@ pub fn plan(
             Vec::new()
         },
         max_unavailable: group.policy.max_unavailable.to_string(),
-        limit: group.planned_limit().ok(),
+        limit: group.planned_limit(fleet.level()).ok(),
         took_seconds: took_seconds(group),
         unavailable: None,
         starting: Vec::new(),
@@ -255,6 +263,7 @@ pub fn plan(
         without_effect: Vec::new(),
         tasks_since: release.and_then(|it| fleet.tasks_since(group, it)),
         unfit: BTreeMap::new(),
+        discarded: None,
         blocked: None,
         is_provisional: false,
         conflict: fleet
@@ -266,10 +275,12 @@ pub fn plan(
             .map(|window| Refusal::Frozen { group: group_name.clone(), window }.to_string()),
         warnings: balancer_warnings(this, now, group_name, group),
     };
+    // The release in service brings waiting settings by a restart.
+    let renews = release == group.stable && group.needs_new_settings();
     for (node, member) in group.members.iter() {
         let list = match member.standing {
             Standing::New => &mut plan.installs,
-            Standing::Counted if release.is_some() && member.running == release => {
+            Standing::Counted if release.is_some() && member.running == release && !renews => {
                 &mut plan.current
             }
             Standing::Counted => {
@@ -300,11 +311,15 @@ pub fn plan(
         plan.own_files = kept.into_iter().filter(|_| group.stable.is_none()).cloned().collect();
     }
     if let Some(coordinator) = this.coordinator().filter(|_| in_stages) {
-        plan.share_obstacle = coordinator.evidence().share_obstacle(now, fleet, group_name, group);
+        let advice =
+            fleet.hotfix_advice((group_name, group), release, |node| is_silent(this, now, node));
+        let obstacle = coordinator.evidence().share_obstacle(now, fleet, group_name, group);
+        plan.share_obstacle = obstacle.map(|obstacle| advice.unwrap_or(obstacle));
         plan.warnings.extend(foreign_cookie(this, now, group_name, group));
     }
     let mut obstacles = obstacles(this, now, group_name, group, planned, release);
     obstacles.extend(plan.share_obstacle.iter().chain(&plan.deleted).cloned());
+    obstacles.dedup();
     plan.blocked = (!obstacles.is_empty()).then(|| obstacles.join("; "));
     plan.is_provisional = plan.deleted.is_some()
         || this.coordinator().is_none_or(|leader| {
@@ -313,6 +328,29 @@ pub fn plan(
                 && group.counted().chain(group.watchers.iter().copied()).any(is_silent)
         });
     Ok(plan)
+}
+
+/// Returns the group as a rollout with a consent to downtime will find it, once its dead servers have left the count.
+fn with_consent(this: &Node, now: Instant, group: &Group) -> Group {
+    let mut group = group.clone();
+    group.policy.max_unavailable.allow_downtime = true;
+    for node in Vec::from_iter(group.counted().filter(|node| is_silent(this, now, *node))) {
+        if group.can_spare_one()
+            && let Some(member) = Arc::make_mut(&mut group.members).get_mut(&node)
+        {
+            member.standing = Standing::Absent;
+        }
+    }
+    if group.policy.strategy == Strategy::Canary && group.counted().count() == 1 {
+        group.policy.stages = vec![100];
+    }
+    group
+}
+
+/// Returns whether this node leads, and has no recent report of a server.
+fn is_silent(this: &Node, now: Instant, node: NodeId) -> bool {
+    this.coordinator()
+        .is_some_and(|leader| leader.evidence().fresh(now, this.fleet(), node).is_none())
 }
 
 /// Names a task that runs on one server, although each server has a database of its own among the `kept` paths.
@@ -504,13 +542,20 @@ fn obstacles(
             obstacles.extend(refusal.map(|it| it.to_string()));
         }
         _ => {
-            obstacles.extend(group.planned_limit().err().map(|it| it.to_string()));
+            obstacles.extend(group.planned_limit(fleet.level()).err().map(|it| it.to_string()));
             obstacles.extend(fleet.blue_green_obstacle(name, group));
         }
     }
     let goes_back = fleet.level() >= Level::FOURTH
         && release.is_some_and(|it| group.completed.contains(&it) && group.stable != Some(it));
-    obstacles.extend(silent(this, now, group).filter(|_| !goes_back));
+    match fleet.hotfix_advice((name, group), release, |node| is_silent(this, now, node)) {
+        _ if goes_back => {}
+        Some(advice) => {
+            obstacles.retain(|obstacle| *obstacle != CapError::Alone.to_string());
+            obstacles.push(advice);
+        }
+        None => obstacles.extend(silent(this, now, group)),
+    }
     obstacles.extend(
         balancer_obstacle(this, now, name, group)
             .filter(|_| !goes_back || fleet.level() < Level::FIFTH),
@@ -528,8 +573,15 @@ fn refusal(
     direction: Direction,
 ) -> Option<Refusal> {
     let (group_name, expected, person) = (name.clone(), group.generation, String::new());
-    let new =
-        NewRollout { group: group_name, release, expected, direction, person, skips_guard: false };
+    let new = NewRollout {
+        group: group_name,
+        release,
+        expected,
+        direction,
+        person,
+        skips_guard: false,
+        allow_downtime: false,
+    };
     let refusal = this.fleet().check_rollout(group, &new, UnixTime(since_1970().as_secs())).err();
     refusal.filter(|it| !matches!(it, Refusal::Frozen { .. }))
 }
@@ -560,7 +612,7 @@ fn unmeasurable_gate(this: &Node, now: Instant, name: &GroupName, group: &Group)
 /// permit.
 fn silent(this: &Node, now: Instant, group: &Group) -> Option<String> {
     let (fleet, evidence) = (this.fleet(), this.coordinator()?.evidence());
-    let limit = group.planned_limit().ok()? as usize;
+    let limit = group.planned_limit(fleet.level()).ok()? as usize;
     let silent = group.counted().filter(|node| evidence.fresh(now, fleet, *node).is_none());
     let silent: Vec<_> = silent.map(|node| fleet.called(node)).collect();
     (silent.len() >= limit).then(|| {

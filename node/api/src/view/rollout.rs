@@ -67,6 +67,9 @@ pub struct RolloutView {
     /// Whether the rollout is under way to a release that has served before.
     #[serde(default)]
     pub goes_back: bool,
+    /// Whether the rollout is under way, and was ordered as a rollback. With `back`, that rollback has failed.
+    #[serde(default)]
+    pub ordered_back: bool,
     /// Silent servers without which the rollout has ended. They follow when they answer again.
     #[serde(default)]
     pub left_behind: Vec<String>,
@@ -519,6 +522,7 @@ pub fn rollout_summary(
         awaits_correction: is_last && fleet.awaits_correction(group),
         replaced_by: rollout.replaced_by.map(|release| fleet.version_of(release)),
         goes_back: is_last && group.is_going_back(),
+        ordered_back: is_last && group.is_ordered_back(),
         left_behind: rollout.findings.left_behind.iter().map(|node| fleet.called(*node)).collect(),
         passed_over: this
             .coordinator()
@@ -563,7 +567,7 @@ pub fn rollout_summary(
         ended_at: rollout.ended_at.map(|ended| ended.0),
         returns_to: group
             .rollback_target()
-            .filter(|_| is_last)
+            .filter(|_| is_last && !group.is_ordered_back())
             .map(|release| fleet.version_of(release)),
         actions: Vec::new(),
         sites: Vec::new(),

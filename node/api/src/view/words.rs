@@ -46,6 +46,9 @@ impl RolloutView {
         }
         match (&self.previous, self.back && !self.over) {
             (Some(previous), true) => format!("rollback from {} to {previous}", self.version),
+            (Some(previous), false) if self.ordered_back => {
+                format!("rollback from {previous} to {}", self.version)
+            }
             _ if self.restart => format!("restart of {}", self.version),
             _ if self.catches_up => format!("catch-up with {}", self.version),
             _ => format!("rollout of {}", self.version),

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use serde::Deserialize;
 use tokio::sync::Mutex;
 
 use super::Container;
+use super::inspection::{Mount, Present, inspect};
 use super::volumes::Volume;
 use baton_files::access::Access;
 use baton_files::engine::Engine;
@@ -24,31 +24,6 @@ const UNNAMED_DIGITS: usize = 64;
 
 /// A job and a start may come at once, and a second exchange would undo the first.
 static TURN: Mutex<()> = Mutex::const_new(());
-
-/// Container that runs the service, or has run it last.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Present {
-    id: String,
-    state: State,
-    mounts: Option<Vec<Mount>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct State {
-    pid: u32,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Mount {
-    #[serde(default)]
-    name: String,
-    #[serde(default)]
-    source: PathBuf,
-    destination: PathBuf,
-}
 
 /// Process for which the volumes are needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,20 +113,6 @@ impl Container {
     }
 }
 
-async fn inspect(engine: Engine, names: &[String]) -> Result<Vec<Present>, String> {
-    // The answer to a name that is missing looks like any other failure.
-    let all = engine.ask(&["ps", "--all", "--format={{.Names}}"]).await?;
-    let mut present = Vec::new();
-    for name in names.iter().filter(|name| all.split(['\n', ',']).any(|it| it == *name)) {
-        let answer = engine.ask(&["container", "inspect", name]).await?;
-        present.extend(
-            serde_json::from_str::<Vec<Present>>(&answer)
-                .map_err(|it| format!("{engine} inspect: {it}"))?,
-        );
-    }
-    Ok(present)
-}
-
 /// Returns the directory of a volume, which is made if it is missing.
 async fn place_of(engine: Engine, Volume { name, .. }: &Volume) -> Result<PathBuf, String> {
     let question = ["volume", "inspect", "--format={{.Mountpoint}}", name];
@@ -169,17 +130,6 @@ impl Mount {
 }
 
 impl Present {
-    fn mounts(&self) -> impl Iterator<Item = &Mount> {
-        self.mounts.iter().flatten()
-    }
-
-    /// Returns the innermost mount that holds a path.
-    fn mount_around(&self, path: &Path) -> Option<&Mount> {
-        self.mounts()
-            .filter(|it| path.starts_with(&it.destination))
-            .max_by_key(|it| it.destination.iter().count())
-    }
-
     /// Gives the directory of an unnamed volume to the empty one at `place`, in one step and without a copy. A mount follows its
     /// directory, so the container goes on writing to the same files, also beside the next one. Returns whether that was still to do.
     fn exchange(&self, mount: &Mount, place: &Path) -> io::Result<bool> {
@@ -202,10 +152,7 @@ impl Present {
                 .symlink_metadata()
                 .is_ok());
         }
-        let changes = engine.ask(&["diff", &self.id]).await?;
-        let paths =
-            changes.lines().filter_map(|line| line.strip_prefix("A ").or(line.strip_prefix("C ")));
-        Ok(paths.map(Path::new).any(|it| it.starts_with(path)))
+        Ok(self.changes(engine).await?.keys().any(|changed| changed.starts_with(path)))
     }
 }
 

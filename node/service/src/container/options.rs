@@ -8,7 +8,9 @@ use baton_protocol::baton_toml::service::Run;
 use baton_protocol::id::ReleaseId;
 use tokio::time::timeout;
 
+use super::log_limit;
 use super::volumes::Volumes;
+use baton_files::engine::Engine;
 use baton_files::image::ImageName;
 use baton_host::config::ContainerConfig;
 
@@ -82,6 +84,11 @@ impl Container {
                 .filter_map(|(option, value)| Some(format!("--{option}={}", value.as_ref()?))),
         );
         words.extend(volumes.options());
+        if config.engine == Engine::Docker {
+            words.extend(log_limit::options(
+                &[spec.arguments.as_slice(), &config.arguments].concat(),
+            ));
+        }
         words.into_iter().chain(spec.arguments.clone()).chain(config.options()).collect()
     }
 

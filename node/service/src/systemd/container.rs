@@ -6,10 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use baton_protocol::baton_toml::service::Run;
+use baton_protocol::id::GroupName;
 
 use super::environment;
 use super::unit_file::{Program, frame};
-use crate::container::Container;
+use crate::container::{Container, rescue};
 use baton_api::systemctl::quoted;
 use baton_files::engine::Engine;
 use baton_host::config::UnitConfig;
@@ -53,6 +54,29 @@ pub fn text(unit: &UnitConfig, program: &Program<'_>, container: &Container) -> 
         (program.run.stop_timeout + ENGINE_TIME).as_millis(),
     );
     frame(unit, &program.title, program.data_dir, needs(container.config.engine), &lines)
+}
+
+/// Returns the text of a unit with a [`rescue`] before each removal of its container, unless it has those lines already.
+///
+/// # Errors
+/// The path of this program is not known.
+pub fn with_rescue(text: &str, group: &GroupName) -> Result<String, String> {
+    let command = format!(" shim {} {group}", rescue::COMMAND);
+    if text.contains(&command) {
+        return Ok(text.to_owned());
+    }
+    let program = std::env::current_exe().map_err(|error| format!("the path of baton: {error}"))?;
+    // During an upgrade, the package has replaced the file before this daemon ends.
+    let program =
+        quoted(&format!("-:{}", program.to_string_lossy().trim_end_matches(" (deleted)")));
+    let removal = line(["/bin/sh", "-c", REMOVE].map(String::from));
+    let lines = text.lines().map(|line| match line.split_once(&removal) {
+        Some((key, arguments)) => {
+            format!("{}{program}{command}{arguments}\n{line}\n", key.trim_end_matches('-'))
+        }
+        None => format!("{line}\n"),
+    });
+    Ok(lines.collect())
 }
 
 /// Returns the text of a unit that only watches an adopted container. The first deployment replaces both.

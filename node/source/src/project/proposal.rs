@@ -310,7 +310,9 @@ impl Proposal {
             "baton group create web{kind} --servers SERVER,… --port {port}{} --balancer SERVER",
             persist.unwrap_or_default()
         );
-        let secrets = all.secrets.as_deref().or(dotenv.first().map(|_| "the lines of .env"));
+        let secrets = all.secrets.as_deref().or(dotenv
+            .first()
+            .map(|_| "the values for production, and not those of your development .env file"));
         let secrets = (!self.variables.is_empty() && secrets.is_none())
             .then_some("the variables that it needs")
             .or(secrets);

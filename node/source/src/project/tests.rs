@@ -395,3 +395,11 @@ fn no_name_in_a_project_becomes_a_command_of_the_shell() {
         proposed(&[("go.mod", ""), ("cmd/a;reboot/main.go", ""), ("cmd/b c/main.go", "")]);
     assert!(proposal.text().contains("go build -o dist/server .\""), "{}", proposal.text());
 }
+
+#[test]
+fn the_advice_imports_no_values_for_development() {
+    let (proposal, _) =
+        proposed(&[("artisan", ""), ("public/index.php", ""), (".env", "APP_DEBUG=true")]);
+    let import = proposal.group_commands().pop().unwrap();
+    assert!(import.contains("env import") && import.contains("values for production"), "{import}");
+}

@@ -26,7 +26,7 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(5);
 const PLAN_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 pub(crate) async fn plan(State(node): Node, Body(body): Body<PlanRequest>) -> Reply<view::Plan> {
-    let PlanRequest { group, release, directory, service } = body;
+    let PlanRequest { group, release, directory, service, allow_downtime } = body;
     let (mut obstacles, files) = (Vec::new(), directory.clone());
     let planned = match (release, directory) {
         (Some(release), _) => view::Planned::Release(release),
@@ -51,7 +51,7 @@ pub(crate) async fn plan(State(node): Node, Body(body): Body<PlanRequest>) -> Re
         look(&node, move |this, _| this.check_orders(&group).err().map(|it| it.to_string()))
     };
     obstacles.extend(orders.await?.0);
-    let mut plan = plan_of(&node, group, planned, files).await?;
+    let mut plan = plan_of(&node, group, planned, files, allow_downtime).await?;
     obstacles.extend(plan.blocked.take());
     plan.blocked = (!obstacles.is_empty()).then(|| obstacles.join("; "));
     Ok(Json(plan))
@@ -79,12 +79,13 @@ pub(crate) async fn plan_of(
     group: GroupName,
     planned: view::Planned,
     files: Option<PathBuf>,
+    allow_downtime: bool,
 ) -> Result<view::Plan, Problem> {
     let until = tokio::time::Instant::now() + SETTLES_WITHIN;
     loop {
         let name = group.clone();
         let is_joining = look(node, move |this, _| view::is_joining(this, &name)).await?.0;
-        let plan = present_plan(node, group.clone(), planned.clone()).await;
+        let plan = present_plan(node, group.clone(), planned.clone(), allow_downtime).await;
         let is_provisional = is_joining || plan.as_ref().is_ok_and(|plan| plan.is_provisional);
         if !is_provisional || tokio::time::Instant::now() >= until {
             let other_values = other_values(node, group.clone(), planned.clone()).await?;
@@ -125,11 +126,13 @@ async fn facts(
             return None;
         };
         let release = view::find_release(this, &group, &text)?;
-        Some((release, this.fleet().groups().get(&group)?.completed.contains(&release)))
+        let group = this.fleet().groups().get(&group)?;
+        Some((release, group.completed.contains(&release), group.stable == Some(release)))
     });
     let (found, store) = (found.await?.0, node.store());
+    let is_return = found.is_some_and(|(_, has_served, is_stable)| has_served && !is_stable);
     let read = tokio::task::spawn_blocking(move || {
-        let Some((release, has_served)) = found else {
+        let Some((release, has_served, _)) = found else {
             return Some((
                 None,
                 files.and_then(|it| Some(Needs::of(&definition::spec_of(&it)?, &it)))?,
@@ -144,7 +147,9 @@ async fn facts(
             tree.map(|tree| Needs::of(spec, &tree)).unwrap_or_default(),
         ))
     });
-    Ok(read.await.map_err(Problem::busy)?.unwrap_or_default())
+    let (traits, mut needs) = read.await.map_err(Problem::busy)?.unwrap_or_default();
+    needs.is_return = is_return;
+    Ok((traits, needs))
 }
 
 /// Returns the plan of the leader, or that of this node if no other node leads.
@@ -152,12 +157,14 @@ async fn present_plan(
     node: &NodeHandle,
     group: GroupName,
     planned: view::Planned,
+    allow_downtime: bool,
 ) -> Result<view::Plan, Problem> {
-    let question = Question::Plan(group.clone(), planned.clone());
+    let question = if allow_downtime { Question::PlanWithDowntime } else { Question::Plan };
+    let question = question(group.clone(), planned.clone());
     if let Some(plan) = node.ask_leader::<view::Plan>(&question).await {
         return Ok(plan);
     }
-    let plan = look(node, move |this, now| view::plan(this, now, &group, &planned));
+    let plan = look(node, move |this, now| view::plan(this, now, &group, &planned, allow_downtime));
     plan.await?.0.map_err(Problem::refused)
 }
 

@@ -2,10 +2,12 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use baton_protocol::fleet::command::Direction;
+use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::repetition::Repetition;
 use baton_protocol::fleet::way_back::RollbackLimits;
 use baton_protocol::id::{GroupName, PermitId, RolloutId};
+use baton_protocol::level::Level;
 use baton_protocol::node::Operation;
 
 use super::{Body, Node, Query, Reply, look, operate, parsed};
@@ -92,6 +94,7 @@ pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -
         release: text,
         direction,
         no_error_guard: skips_guard,
+        allow_downtime,
         after,
         person,
     } = body;
@@ -108,9 +111,35 @@ pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -
             "{group} has no release {text}; to list those that it has: baton release list"
         ))
     })?;
-    let deploy =
-        Operation::Deploy { group: group.clone(), release, direction, after, person, skips_guard };
-    start_rollout(&node, &group, deploy).await
+    let deploy = Operation::Deploy {
+        group: group.clone(),
+        release,
+        direction,
+        after,
+        person: person.clone(),
+        skips_guard,
+        allow_downtime,
+    };
+    match start_rollout(&node, &group, deploy.clone()).await {
+        Err(conflict) if conflict.kind == ProblemKind::Conflict => {
+            // Below the sixth level, the log refuses a repeated deployment. This node has applied that refusal, so its state is current.
+            let is_lower = |this: &baton_protocol::node::Node| this.fleet().level() < Level::SIXTH;
+            let found =
+                look(&node, move |this, _| this.repetition(deploy).filter(|_| is_lower(this)));
+            let id = match found.await?.0.ok_or(conflict)? {
+                Repetition::Follow(id) => id,
+                Repetition::Retry(id) => {
+                    // A failed task refuses this, and the reason of the pause says what to do about it.
+                    let _ =
+                        operate(&node, Operation::Steer { group, order: Order::Resume, person })
+                            .await;
+                    id
+                }
+            };
+            Ok(Json(Accepted { rollout: Some(id.to_string()), ..Accepted::default() }))
+        }
+        answer => answer,
+    }
 }
 
 /// Orders a rollout. The order names the group's generation, so it fails if a new server gets ready at the same moment. The
@@ -185,6 +214,7 @@ pub(crate) async fn give_offered_order(
             after: None,
             person,
             skips_guard: false,
+            allow_downtime: false,
         })
     });
     let done = match operation.await?.0 {

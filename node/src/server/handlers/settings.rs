@@ -14,9 +14,10 @@ use baton_protocol::node::Operation;
 use baton_protocol::trust::key::SecretKey;
 
 use super::{Body, Node, Reply, look, operate, parsed};
+use crate::driver::NodeHandle;
 use crate::monitor::{builder, fitness};
 use crate::reload::Reloader;
-use baton_api::problem::Problem;
+use baton_api::problem::{Problem, ProblemKind};
 use baton_api::request::Accepted;
 use baton_api::settings::{
     self, BalancerSetup, Builds, DefinitionRequest, Effects, SettingsChanged, SettingsRequest,
@@ -45,6 +46,7 @@ pub(crate) async fn define(
         persist,
         kind,
         separate_files,
+        disposable,
         servers,
         balancers,
         builder,
@@ -63,6 +65,7 @@ pub(crate) async fn define(
             builder,
             domains,
             behind,
+            disposable,
             person,
         },
     )
@@ -97,6 +100,26 @@ pub(crate) async fn change(
     Path(group): Path<String>,
     Body(body): Body<SettingsRequest>,
 ) -> Reply<SettingsChanged> {
+    let group: GroupName = parsed(&group)?;
+    let last_rollout = async || {
+        let name = group.clone();
+        node.look(move |this, _| this.fleet().groups().get(&name)?.last_rollout()).await
+    };
+    let before = last_rollout().await;
+    match order_change(&node, &group, body.clone()).await {
+        // The same change may have come first. The log cannot compare encrypted values, but this node now can.
+        Err(problem) if problem.kind == ProblemKind::Conflict && last_rollout().await != before => {
+            order_change(&node, &group, body).await
+        }
+        answer => answer,
+    }
+}
+
+async fn order_change(
+    node: &NodeHandle,
+    group: &GroupName,
+    body: SettingsRequest,
+) -> Reply<SettingsChanged> {
     let SettingsRequest {
         vars,
         variables,
@@ -123,14 +146,17 @@ pub(crate) async fn change(
         (false, true) => Activation::Unguarded,
         (false, false) => Activation::Now,
     };
-    let edit = Edit { group: parsed(&group)?, vars, variables, reach, activation, person };
+    let edit = Edit { group: group.clone(), vars, variables, reach, activation, person };
     let key = SecretKey::from_seed(keys::random().map_err(Problem::busy)?);
-    let sealed = look(&node, move |this, _| {
+    let sealed = look(node, move |this, _| {
         let group = this.fleet().groups().get(&edit.group).ok_or_else(|| no_group(&edit.group))?;
         let refused = |it: baton_protocol::fleet::event::Refusal| Problem::refused(it.to_string());
         // Otherwise a key without the right could try out values.
         this.check_may_change(&edit.group).map_err(refused)?;
-        if undo {
+        let waits = this.fleet().keeps_settings_for_retry(group);
+        let activation = if waits { Activation::Deferred } else { activation };
+        let edit = Edit { activation, ..edit };
+        if undo && !group.is_undoing() {
             let (settings, name) = (&group.settings, &edit.group);
             let id = settings.undone().ok_or_else(|| {
                 Problem::refused(format!(
@@ -153,7 +179,9 @@ pub(crate) async fn change(
             && edit.variables.keys().all(is_for_builds);
         let activation = if restarts_nothing { Activation::Deferred } else { activation };
         let edit = this.without_unchanged(Edit { activation, ..edit });
-        let applies = group.needs_new_settings() && activation != Activation::Deferred;
+        let is_unfinished = group.needs_new_settings()
+            || group.active().is_some_and(|rollout| rollout.is_of_settings() && !rollout.is_back());
+        let applies = is_unfinished && activation != Activation::Deferred;
         let is_needed = applies || !edit.vars.is_empty() || !edit.variables.is_empty();
         let changed = edit.vars.keys().chain(edit.variables.keys()).cloned().collect();
         is_needed
@@ -166,7 +194,7 @@ pub(crate) async fn change(
     if dry_run {
         return Ok(Json(SettingsChanged { changed, rollout: None }));
     }
-    let Json(Accepted { rollout, .. }) = operate(&node, Operation::ChangeSettings(change)).await?;
+    let Json(Accepted { rollout, .. }) = operate(node, Operation::ChangeSettings(change)).await?;
     Ok(Json(SettingsChanged { changed, rollout }))
 }
 

@@ -205,7 +205,7 @@ async fn plan(
     let RemotePlanRequest { group, release } = body;
     check_group(&node, caller, &group).await?;
     let planned = release.map_or(Planned::Nothing, Planned::NewOrEarlier);
-    plan_of(&node, group, planned, None).await.map(Json)
+    plan_of(&node, group, planned, None, false).await.map(Json)
 }
 
 /// Drafts the order to deploy a release, for the other end to sign.

@@ -32,6 +32,8 @@ pub struct Assignment {
     pub shares_failures: bool,
     /// Rollout in progress, and how often it was resumed.
     pub attempt: Option<(RolloutId, u32)>,
+    /// Whether that rollout is a further attempt at its release.
+    pub is_retry: bool,
     /// The node's open permit for this group.
     pub held: Option<HeldPermit>,
     /// Whether any node reads the balancers in front of the group.

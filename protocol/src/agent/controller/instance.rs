@@ -28,6 +28,8 @@ pub(super) struct Instance {
     pub(super) proven_since: Option<Instant>,
     /// Names of the settings that the node has changed since the process was started.
     pub(super) outdated: Option<String>,
+    /// Whether an earlier daemon has made the last start. A new `persist` or `node.toml` always comes with a new daemon.
+    is_inherited: bool,
     /// Revision of the group's settings with which the process was last started.
     pub(super) revision: RevisionId,
     /// Names of the group's settings that the server overrides.
@@ -55,6 +57,7 @@ impl Instance {
             ailment: Ailment::default(),
             proven_since: None,
             outdated: None,
+            is_inherited: true,
             revision: RevisionId::default(),
             overrides: Vec::new(),
             shortage: None,
@@ -73,6 +76,7 @@ impl Instance {
         let corrected = self.visitor.observe(event);
         let event = corrected.as_ref().unwrap_or(event);
         let was_running = self.process.release().is_some();
+        self.is_inherited &= !matches!(self.process, Process::Starting { .. });
         self.process.observe(now, event);
         self.ailment.observe(now, event);
         match event {
@@ -108,6 +112,12 @@ impl Instance {
             }
             _ => {}
         }
+    }
+
+    /// Returns whether a process runs that may have another configuration than the server has now.
+    pub(super) fn may_be_outdated(&self) -> bool {
+        matches!(self.process, Process::Running { .. })
+            && (self.is_inherited || self.outdated.is_some())
     }
 
     /// Records a start of `release` if no process runs and its restart is due, and returns whether it did.

@@ -15,7 +15,11 @@ impl ServiceController {
     pub(super) fn move_on(&mut self, at: Context<'_>) {
         (self.overdue, self.left_open) = (None, 0);
         let running = self.active.process.release();
-        if running.is_some() && running == self.target && !self.is_to_start_anew() {
+        if running.is_some()
+            && running == self.target
+            && !self.is_to_start_anew()
+            && !self.retries_start()
+        {
             self.enter(ServiceState::Probing { since: at.now, proven: false });
         } else if self.goes_side_by_side() {
             self.prepare(at);
@@ -54,6 +58,19 @@ impl ServiceController {
             (held.restart && self.renewed != Some(held.id))
                 || (runs_it && self.runs_other_settings(&self.active))
         })
+    }
+
+    /// Whether a further attempt needs a new process, because a person may have corrected the configuration since the failure.
+    fn retries_start(&self) -> bool {
+        let is_retry = match self.state {
+            ServiceState::Recording(AfterRecording::Move { untouched: false, .. }) => {
+                self.assignment.is_retry || self.moving_under().is_some_and(|held| held.failed)
+            }
+            // The proof of a process that is ready may be on its way, and would close the permit during the restart.
+            ServiceState::Failed { .. } => self.active.process.is_failing(),
+            _ => false,
+        };
+        is_retry && self.active.may_be_outdated()
     }
 
     /// Follows a permit whose release or settings have changed, or that is closed.

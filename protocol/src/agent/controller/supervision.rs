@@ -79,8 +79,9 @@ impl ServiceController {
         let is_new = self.assignment.standing == Standing::New;
         let other_runs = self.active.process.release().is_some_and(|release| release != wanted);
         // A service that works may have users already, as after its adoption. It gets new settings under a permit.
-        let may_be_mended =
-            self.active.process.is_failing() && self.lacks_settings(&self.active, wanted);
+        let may_be_mended = self.active.process.is_failing()
+            && (self.lacks_settings(&self.active, wanted)
+                || (self.assignment.is_retry && self.active.may_be_outdated()));
         let is_installed = self.journal.installed == Some(wanted) && !other_runs && !may_be_mended;
         if !is_new
             || is_installed

@@ -142,6 +142,7 @@ impl Holder {
                 watched: false,
                 is_behind: false,
                 may_be_down: false,
+                is_retry: false,
                 has_hooks: false,
                 target: None,
                 persist: Vec::new(),

@@ -25,7 +25,7 @@ impl<'a> RolloutEvaluation<'a> {
         if let Err(error) = self.fleet.allowance(self.group, true)
             && !behind.is_empty()
         {
-            return Some(error.to_string());
+            return Some(self.hotfix_advice(behind).unwrap_or_else(|| error.to_string()));
         }
         let restarts = |node: &NodeId| {
             let report = self.evidence.fresh(self.now, self.fleet, *node);
@@ -51,6 +51,7 @@ impl<'a> RolloutEvaluation<'a> {
         let reason = self
             .lost_holder()
             .or_else(|| self.slow_disks(behind, target))
+            .or_else(|| self.hotfix_advice(behind))
             .or_else(|| self.task_obstacle())
             .or_else(|| self.other_task())
             .or_else(|| {
@@ -74,6 +75,17 @@ impl<'a> RolloutEvaluation<'a> {
             .or_else(|| self.elsewhere(behind))
             .unwrap_or_else(|| self.not_staged(behind, target));
         Some(reason)
+    }
+
+    /// Names the consent that the last server of the group needs, if that server is still to be updated.
+    fn hotfix_advice(self, behind: &BTreeSet<NodeId>) -> Option<String> {
+        let Self { fleet, name, group, rollout, .. } = self;
+        let is_due = !group.has_consent(fleet.level())
+            && !group.is_going_back()
+            && behind.iter().any(|node| !self.is_silent(*node));
+        let advice =
+            fleet.hotfix_advice((name, group), Some(rollout.release), |node| self.is_silent(node));
+        advice.filter(|_| is_due)
     }
 
     /// Whether a holder is moving its service, which has its own deadlines, or a service only starts or waits for `min_healthy`.

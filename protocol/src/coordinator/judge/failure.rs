@@ -56,7 +56,14 @@ impl RolloutEvaluation<'_> {
         let back = self
             .rollout
             .previous
-            .map(|_| format!(". To go back: baton rollback -g {name}"))
+            .map(|previous| match self.group.is_ordered_back() {
+                // Without a version, the command would only follow this rollback.
+                true => format!(
+                    ". To go back: baton rollback -g {name} --to {}",
+                    self.fleet.version_of(previous)
+                ),
+                false => format!(". To go back: baton rollback -g {name}"),
+            })
             .unwrap_or_default();
         Verdict::Pause {
             reason: format!("{reason}\nTo try again: baton rollout resume -g {name}{back}"),

@@ -52,7 +52,7 @@ impl RolloutEvaluation<'_> {
         self.fleet.groups_of_permit(node, Some(self.name)).all(|(name, group)| {
             let limit = match self.fleet.allowance(group, true) {
                 Ok(Allowance::Switches) => 1,
-                _ => group.limit().unwrap_or(0),
+                _ => group.limit(self.fleet.level()).unwrap_or(0),
             };
             has_room(limit, &self.fleet.disrupted(name, group), node)
         })

@@ -108,20 +108,36 @@ impl Group {
             other => matches!(other, Command::Settings(SettingsCommand::Change(_))),
         };
         if carries && (self.settings.is_pending() || self.settings.newest != last) {
-            let (to, revision) = (self.settings.newest, |id| self.settings.revision(id));
-            let names =
-                [self.settings.in_force, last].map(|id| revision(id).differences(&revision(to)));
-            let step =
-                SettingsStep { to, names: listed(&(&names[0] | &names[1])), is_taken_back: false };
-            if let Some(rollout) = self.active_mut() {
-                rollout.settings = Some(step);
-                if is_stable {
-                    (rollout.restart, rollout.previous) = (true, Some(release));
-                }
-            }
-            self.restarting().for_each(|it| it.running = it.running.filter(|it| *it != release));
+            self.give_newest_settings(release, last);
         }
         self.tidy_settings();
+    }
+
+    /// Lets the rollout of `release` bring the newest revision, also to the servers that have the release with the revision `last`.
+    fn give_newest_settings(&mut self, release: ReleaseId, last: RevisionId) {
+        let is_stable = self.stable == Some(release);
+        let (to, revision) = (self.settings.newest, |id| self.settings.revision(id));
+        let names =
+            [self.settings.in_force, last].map(|id| revision(id).differences(&revision(to)));
+        let step =
+            SettingsStep { to, names: listed(&(&names[0] | &names[1])), is_taken_back: false };
+        if let Some(rollout) = self.active_mut() {
+            rollout.settings = Some(step);
+            if is_stable {
+                (rollout.restart, rollout.previous) = (true, Some(release));
+            }
+        }
+        self.restarting().for_each(|it| it.running = it.running.filter(|it| *it != release));
+    }
+
+    /// Returns whether an undo has been ordered, and has not reached all servers yet. A further one would reverse or double it.
+    pub fn is_undoing(&self) -> bool {
+        match self.settings.is_pending() {
+            true => self.settings.before == Some(self.settings.newest),
+            false => {
+                self.needs_new_settings() || self.active().is_some_and(Rollout::is_of_settings)
+            }
+        }
     }
 
     fn restarting(&mut self) -> impl Iterator<Item = &mut GroupMember> {
@@ -159,6 +175,33 @@ impl Group {
 }
 
 impl Fleet {
+    /// Returns whether a change waits for the next attempt at a new release whose rollout has failed. It is likely the correction.
+    pub fn keeps_settings_for_retry(&self, group: &Group) -> bool {
+        self.awaits_correction(group)
+            && group.active().is_some_and(|rollout| !group.completed.contains(&rollout.release))
+    }
+
+    /// Gives the changes since its failure to the rollout of a new release, which a person lets go on.
+    pub(in crate::fleet) fn take_present_settings(&mut self, name: &GroupName) {
+        let Some(group) = self.groups.get_mut(name).filter(|_| self.level >= Level::SIXTH) else {
+            return;
+        };
+        // After a switch to green, only a new rollout starts instances.
+        let can_take = |rollout: &&Rollout| {
+            !rollout.is_back()
+                && !group.completed.contains(&rollout.release)
+                && (rollout.switch.is_none() || rollout.prepares())
+        };
+        let last = group.last_settings();
+        if let Some(release) = group.active().filter(can_take).map(|rollout| rollout.release)
+            && group.settings.newest != last
+        {
+            group.give_newest_settings(release, last);
+            group.forget_prepared();
+            group.tidy_settings();
+        }
+    }
+
     /// Starts the rollout of a change.
     pub(super) fn activate(
         &mut self,
@@ -182,6 +225,7 @@ impl Fleet {
             expected: group.generation,
             direction: Direction::Back,
             skips_guard: change.activation == Activation::Unguarded,
+            allow_downtime: false,
             person: change.person.clone(),
         };
         self.create_rollout(index, verified, &new)

@@ -32,6 +32,9 @@ pub struct Definition {
     /// Outer balancer, if each server has its own nginx. That of an order replaces the earlier one.
     #[serde(default, with = "Field::<5>")]
     pub behind: Option<Behind>,
+    /// Paths in containers whose databases a deployment may discard. An order adds to them, or revokes all with an empty set.
+    #[serde(default, with = "Field::<6>")]
+    pub disposable: Option<BTreeSet<String>>,
 }
 
 /// Domains for which a person's command sets up each balancer. No daemon takes one from here, because that takes the rights of root.
@@ -156,6 +159,7 @@ impl Definition {
             layout: self.layout.clone(),
             domains: self.domains.clone(),
             behind: self.behind.clone(),
+            disposable: self.disposable.clone(),
             ..Self::default()
         }
     }
@@ -177,6 +181,21 @@ impl Definition {
         behind.check([self.layout.port, self.layout.second_port])
     }
 
+    fn check_disposable(&self) -> Result<(), String> {
+        let paths = || self.disposable.iter().flatten();
+        let is_valid = |path: &String| {
+            path.starts_with('/')
+                && path.len() <= PATH_COMPONENT_BYTES_MAX
+                && !path.contains(char::is_control)
+        };
+        match paths().count() <= PERSIST_MAX && paths().all(is_valid) {
+            true => Ok(()),
+            false => Err(format!(
+                "--disposable takes up to {PERSIST_MAX} full paths in the container, such as /app/cache.db, of up to {PATH_COMPONENT_BYTES_MAX} bytes each"
+            )),
+        }
+    }
+
     fn and(mut self, added: &Self) -> Self {
         self.layout.port = added.layout.port.or(self.layout.port);
         self.layout.second_port = added.layout.second_port.or(self.layout.second_port);
@@ -186,6 +205,11 @@ impl Definition {
         self.builder = added.builder.or(self.builder);
         self.domains = added.domains.clone().or(self.domains);
         self.behind = added.behind.clone().or(self.behind);
+        match &added.disposable {
+            Some(paths) if paths.is_empty() => self.disposable = None,
+            Some(paths) => self.disposable.get_or_insert_default().extend(paths.iter().cloned()),
+            None => {}
+        }
         self.servers.extend(&added.servers);
         self.balancers.extend(&added.balancers);
         self
@@ -253,6 +277,7 @@ impl Fleet {
         let definition = before.clone().and(added);
         definition.layout.check().map_err(Refusal::Order)?;
         definition.check_behind().map_err(Refusal::Order)?;
+        definition.check_disposable().map_err(Refusal::Order)?;
         if let Some(watcher) = group
             .and_then(|it| it.watchers.first())
             .filter(|_| before.behind.is_none() && added.behind.is_some())

@@ -575,6 +575,7 @@ fn a_second_rollout_and_one_on_a_stale_look_are_refused() {
         direction: Direction::Forward,
         person: String::new(),
         skips_guard: false,
+        allow_downtime: false,
     };
     let refused = mesh.say(2, Command::CreateRollout(new)).outcome.unwrap_err();
     assert!(
@@ -656,6 +657,7 @@ fn a_revoked_key_releases_nothing_more_and_takes_nothing_down() {
                 direction,
                 person,
                 skips_guard: false,
+                allow_downtime: false,
             }),
         )
         .outcome

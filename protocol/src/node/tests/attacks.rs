@@ -341,6 +341,7 @@ fn false_state(truth: &Fleet, victim: u8, header: &SignedHeader) -> Fleet {
         direction: Direction::Forward,
         person,
         skips_guard: false,
+        allow_downtime: false,
     };
     let fleet = put(Command::CreateRollout(rollout));
     // The replicated state refuses a release of a stranger, so the signature is replaced in the encoded state.

@@ -54,6 +54,8 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("protocol/src/limits.rs", "ROLLOUT_HISTORY", Count, "past rollouts of a group"),
         ("protocol/src/limits.rs", "AUDIT_ENTRIES", Count, "entries of the audit log"),
         ("node/src/monitor/events/mod.rs", "EVENTS_MAX", Count, "events on each server"),
+        ("node/service/src/container/rescue/copies.rs", "COPY_BYTES_MAX", Bytes, "copy of the SQLite databases that a container has outside its volumes"),
+        ("node/service/src/container/rescue/copies.rs", "COPIES_KEPT", Count, "newest such copies of a group, and as many of the containers that ran longest"),
     ]),
     ("Mesh", &[
         ("protocol/src/limits.rs", "NODES_MAX", Count, "servers"),
@@ -81,6 +83,8 @@ const LIMITS: &[(&str, &[Limit])] = &[
     ]),
     ("One server", &[
         ("node/host/src/config/file.rs", "FILE_BYTES_MAX", Bytes, "size of `node.toml`"),
+        ("node/service/src/home.rs", "ENTRIES_MAX", Count, "files in a service's home that are searched for data. The rest counts as data"),
+        ("node/service/src/container/layer.rs", "ENTRIES_MAX", Count, "files that a container has written, and that are searched for databases"),
         ("node/service/src/variables/mod.rs", "FILE_BYTES_MAX", Bytes, "size of an `env_file` whose lines baton checks"),
         ("node/files/src/file.rs", "SECRET_BYTES_MAX", Bytes, "size of a file with a token, a key or a password"),
         ("node/src/preparation/model.rs", "FILE_BYTES_MAX", Bytes, "size of a file that `server add --like` copies"),

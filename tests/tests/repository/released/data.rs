@@ -22,7 +22,7 @@ use baton_protocol::trust;
 use baton_protocol::trust::credential::Signer;
 use baton_protocol::trust::token::{JoinToken, TokenError};
 use baton_tests::programs::{Ended, baton, run};
-use baton_tests::released::{FIRST, FOURTH, Frozen, SECOND, THIRD};
+use baton_tests::released::{FIFTH, FIRST, FOURTH, Frozen, SECOND, THIRD};
 
 fn text(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap()
@@ -105,7 +105,7 @@ fn assert_whole(frozen: &Frozen, fleet: &Fleet) {
 
 #[test]
 fn data_from_the_second_format_on_opens_whole() {
-    [SECOND, THIRD, FOURTH].map(Frozen::of).iter().for_each(opens_whole);
+    [SECOND, THIRD, FOURTH, FIFTH].map(Frozen::of).iter().for_each(opens_whole);
 }
 
 #[test]
@@ -131,6 +131,21 @@ fn a_group_of_the_fourth_format_has_its_definition_its_secrets_and_its_job() {
         );
         assert!(!api.timetable.jobs[&"report".parse().unwrap()].past.is_empty());
     }
+}
+
+#[test]
+fn groups_of_the_fifth_format_have_their_kind_domain_runtime_and_key() {
+    let frozen = Frozen::of(FIFTH);
+    let fleet = stored_fleet(&frozen.data_dir("web2"));
+    let [wiki, chat] = ["wiki", "chat"].map(|name| &fleet.groups()[&name.parse().unwrap()]);
+    assert_eq!(wiki.settings.definition.as_ref().unwrap().layout.kind.unwrap().name(), "static");
+    assert_eq!(wiki.domains()[0].as_str(), "wiki.example");
+    let [of_wiki, of_chat] = [wiki, chat].map(|group| &fleet.releases()[&group.stable.unwrap()]);
+    assert_eq!(of_chat.header.build.as_ref().unwrap().runtimes["node"], "22.0.0");
+    let key: Signer = text(&frozen.path("pipeline.key")).parse().unwrap();
+    let trusted =
+        trust::release::verify(&of_wiki.signed, fleet.mesh().unwrap().0, fleet.credentials());
+    assert_eq!(trusted.unwrap().publisher, *key.credential());
 }
 
 fn opens_whole(frozen: &Frozen) {
@@ -159,6 +174,7 @@ fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
     replay(&Frozen::of(SECOND), Level::LOWEST);
     replay(&Frozen::of(THIRD), Level::THIRD);
     replay(&Frozen::of(FOURTH), Level::FOURTH);
+    replay(&Frozen::of(FIFTH), Level::FIFTH);
 }
 
 fn replay(frozen: &Frozen, level: Level) {
@@ -226,7 +242,7 @@ fn an_interrupted_migration_can_be_repeated() {
 #[test]
 fn a_damaged_or_newer_state_is_named_and_left_as_it_is() {
     for (commit, command) in
-        [(FIRST, "migrate"), (SECOND, "node"), (THIRD, "node"), (FOURTH, "node")]
+        [(FIRST, "migrate"), (SECOND, "node"), (THIRD, "node"), (FOURTH, "node"), (FIFTH, "node")]
     {
         let frozen = Frozen::of(commit);
         let dir = frozen.data_dir("web1");

@@ -49,6 +49,36 @@ impl<'a> Shop<'a> {
         self.server.output(&format!("{} exec baton-web /busybox sh -c '{script}'", self.engine));
     }
 
+    /// Gives the container a database whose only row is still in the WAL.
+    pub(crate) fn insert_row(&self, path: &str, row: &str) {
+        let script = format!(
+            "import os, sqlite3\nbase = sqlite3.connect('new.db', isolation_level=None)\n\
+             base.executescript(\"pragma journal_mode = wal; create table notes (text); insert into notes values ('{row}')\")\nos._exit(0)"
+        );
+        self.server.put_file("/root/insert.py", script);
+        let write = |ending| {
+            format!(
+                "{} exec -i baton-web /busybox sh -c '/busybox mkdir -p $(/busybox dirname {path}); /busybox cat >{path}{ending}' <new.db{ending}",
+                self.engine
+            )
+        };
+        self.server.output(&format!(
+            "rm -f new.db* && python3 insert.py && {} && {}",
+            write(""),
+            write("-wal")
+        ));
+    }
+
+    /// Returns the row of the last of the server's files with this pattern.
+    fn row_in(&self, pattern: &str) -> String {
+        let script = "import sqlite3, sys; print(*sqlite3.connect(sys.argv[-1]).execute('select * from notes').fetchone())";
+        self.server.output(&format!("python3 -c \"{script}\" {pattern}"))
+    }
+
+    pub(crate) fn rescued_row(&self, path: &str) -> String {
+        self.row_in(&format!("/var/lib/baton-rescued/web/*{path}"))
+    }
+
     #[track_caller]
     pub(crate) fn assert_has(&self, version: &str, paths: &[&str]) {
         assert_eq!(self.server.output("curl -sf localhost:8000"), version);
@@ -115,4 +145,75 @@ fn data_in_a_container_of_docker_outlives_deployments() {
 #[test]
 fn data_in_a_container_of_podman_outlives_deployments() {
     data_outlives_deployments("podman");
+}
+
+fn a_database_outside_the_volumes_is_not_lost(engine: &str, has_overlay: bool) {
+    let Some(lab) = Lab::start(["web1"]) else { return };
+    lab.install_baton();
+    let (web, shop) = (&lab["web1"], Shop::found(&lab["web1"], engine));
+    if has_overlay {
+        web.use_overlay(engine);
+    }
+    shop.deploy("v1");
+    if engine == "docker" {
+        assert!(
+            web.output("docker inspect -f '{{.HostConfig.LogConfig}}' baton-web")
+                .contains("max-size:10m")
+        );
+    }
+    shop.insert_row("/www/orders", "beside the code");
+    shop.insert_row("/www/store/shop.db", "in its own directory");
+    shop.insert_row("/www/data/kept.db", "in a volume");
+    for command in [
+        "baton deploy shop --image shop:v1 --version v1b",
+        "baton restart",
+        "printf 1 | baton env set A",
+    ] {
+        let said = web.shell(command).code(2).stderr;
+        assert!(
+            said.contains("--persist store\n")
+                && said.contains("To keep /www/orders, move it")
+                && !said.contains("kept.db"),
+            "{said}"
+        );
+    }
+    web.output("baton group set web --persist store --disposable /www/orders");
+    shop.deploy("v2");
+    assert_eq!(web.output("find /var/lib/baton-rescued -perm /077 -o ! -user root"), "");
+    assert_eq!(shop.rescued_row("/www/orders"), "beside the code");
+    web.output("curl -sf -O localhost:8000/store/shop.db -O localhost:8000/store/shop.db-wal");
+    assert_eq!(shop.row_in("shop.db"), "in its own directory");
+
+    shop.insert_row("/www/other.db", "before the rollback");
+    web.output("baton rollback");
+    assert_eq!(shop.rescued_row("/www/other.db"), "before the rollback");
+
+    shop.insert_row("/www/last.db", "before the crash");
+    web.output(&format!("{engine} kill baton-web"));
+    web.wait_for("curl -sf localhost:8000 && ! curl -sf localhost:8000/last.db");
+    assert_eq!(shop.rescued_row("/www/last.db"), "before the crash");
+    assert!(web.output("baton group show").contains("on web1: /var/lib/baton-rescued/web"));
+
+    // Without room for a copy, the container itself stays.
+    shop.insert_row("/www/large.db", "too large");
+    web.output(
+        "mount -t tmpfs -o size=8k none /var/lib/baton-rescued && systemctl restart baton-web",
+    );
+    web.wait_for("curl -sf localhost:8000");
+    web.output(&format!("{engine} cp baton-web-unsaved:/www saved"));
+    assert_eq!(shop.row_in("saved/large.db"), "too large");
+}
+
+#[test]
+fn a_database_in_a_container_of_docker_is_not_lost() {
+    [false, true]
+        .into_iter()
+        .for_each(|has_overlay| a_database_outside_the_volumes_is_not_lost("docker", has_overlay));
+}
+
+#[test]
+fn a_database_in_a_container_of_podman_is_not_lost() {
+    [false, true]
+        .into_iter()
+        .for_each(|has_overlay| a_database_outside_the_volumes_is_not_lost("podman", has_overlay));
 }

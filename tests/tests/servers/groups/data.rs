@@ -1,8 +1,8 @@
 //! Data of users in the paths of `persist`, and what the processes of a group leave behind.
 
-use baton_tests::lab::Lab;
+use baton_tests::lab::{Lab, System};
 
-use super::say;
+use super::{from_laptop, say, typed};
 
 const SERVICE: &str = r#"
 service = "shop"
@@ -67,6 +67,29 @@ fn a_build_still_starts_after_the_first_persist_and_servers_that_go_name_their_d
     let created =
         say(web, "baton group create wiki --servers web1 --port 8100 --persist images", 0);
     assert!(created.contains("warning: on web1: persist has no effect for images"), "{created}");
+}
+
+#[test]
+fn data_in_the_home_of_a_service_is_named_and_its_caches_are_not() {
+    let Some(lab) = from_laptop(System::Usual, &["web3"]) else { return };
+    lab["laptop"].put_in_project("baton.toml", SERVICE);
+    typed(
+        &lab,
+        "baton group create web --servers web1,web2 --port 8000 && baton group set web --min-healthy 1s && baton deploy",
+        0,
+    );
+    let write = |server: &str, name: &str| {
+        lab[server]
+            .output(&format!("baton run -- sh -c 'mkdir ~/{name} && echo 1 >~/{name}/orders'"))
+    };
+    write("web2", ".shop");
+    let is_named =
+        |line: &str| typed(&lab, line, 0).contains("/var/lib/baton-home/baton-web/.shop");
+    assert!(is_named("baton group show") && is_named("baton server add dev@web3"));
+    write("web3", ".cache");
+    assert!(say(&lab["web3"], "baton leave", 0).contains("can be deleted"));
+    lab["web1"].wait_for("! baton nodes | grep -q web3 && baton status | grep -q 'any 1 may fail'");
+    assert!(is_named("baton --ssh dev@web2 leave"));
 }
 
 /// The first run of `mail` leaves a process that waits for the second run, and then fails. That of `stuck` never ends.

@@ -21,14 +21,16 @@ fn an_adopted_service_behind_nginx_grows_from_two_servers_to_eight() {
         server.put_file("/etc/systemd/system/shop.service", UNIT);
         server.put_file(
             "/etc/systemd/system/shop.service.d/more.conf",
-            "[Service]\nEnvironment=MORE=yes\n",
+            "[Service]\nEnvironmentFile=/etc/shop/more/env\n",
         );
-        server.output("useradd --system --uid 777 shop && chmod 600 /etc/shop.env && install -d -o shop /srv/shop/uploads && systemctl enable --now shop");
+        server.put_file("/etc/shop/more/env", "MORE=yes\n");
+        server.output("useradd --system --uid 777 shop && chmod 600 /etc/shop.env && chmod 644 /etc/shop/more/env && install -d -m 750 -g shop /etc/shop && install -d -o shop /srv/shop/uploads && systemctl enable --now shop");
         server.wait_for("curl -sf localhost:8000");
     }
     lab["lb1"].put_file("/etc/nginx/sites-enabled/default", SITE);
     lab["lb1"].output("systemctl restart nginx");
     lab["web8"].put_file("/etc/shop.env", "STRIPE_KEY=mine\n");
+    lab["web7"].output("install -d -m 755 /etc/shop");
     let users = Client::browse((lab["lb1"].address, 80).into(), 20);
 
     typed(&lab, "baton adopt shop.service -g web --persist uploads --balancer lb1", 0);
@@ -42,6 +44,9 @@ fn an_adopted_service_behind_nginx_grows_from_two_servers_to_eight() {
     for name in new {
         let key = if name == "web8" { "mine" } else { "s3cr3t" };
         assert_eq!(["STRIPE_KEY", "MORE"].map(|it| value(&lab[name], it)), [key, "yes"]);
+        lab[name].output(
+            "runuser -u shop cat /etc/shop/more/env && ! runuser -u nobody cat /etc/shop/more/env",
+        );
     }
     let rights = lab["web3"].output(
         "stat -c '%u %a' /etc/shop.env /srv/shop/uploads | xargs; systemctl is-enabled shop",

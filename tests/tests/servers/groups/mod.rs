@@ -6,6 +6,7 @@ mod growth;
 mod kinds;
 mod like;
 mod prepared;
+mod second_tries;
 
 use baton_tests::lab::{Lab, Server, System};
 use baton_tests::package::debian_package;

@@ -3,7 +3,7 @@
 use baton_tests::guide::command;
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
-use baton_tests::released::{FIRST, FOURTH, Frozen, SECOND, THIRD, assert_kept};
+use baton_tests::released::{FIFTH, FIRST, FOURTH, Frozen, SECOND, THIRD, assert_kept};
 use serde_json::Value;
 
 use super::{UPGRADES, json};
@@ -83,24 +83,50 @@ fn servers_of_the_third_format_go_on_with_their_uploads() {
     }
 }
 
-#[test]
-fn servers_of_the_fourth_format_go_on_with_their_group_behind_nginx() {
-    let Some(lab) = restore(FOURTH) else { return };
+/// Restores a mesh that has these groups of processes, and checks the one behind nginx.
+fn go_on_behind_nginx(commit: &str, level: u8, groups: &[&str]) -> Option<Lab> {
+    let lab = restore(commit)?;
     let (web, lb) = (&lab["web1"], &lab["lb1"]);
     lb.output("systemctl start nginx");
     lab.servers().iter().for_each(|it| _ = it.output("systemctl start baton"));
     for server in &lab.servers()[..2] {
-        server.output("useradd --system baton-api && chown -R baton-api: /var/lib/baton-groups/api/uploads && systemctl start shop baton-api");
+        for group in groups {
+            server.output(&format!(
+                "useradd --system baton-{group} && systemctl start baton-{group}"
+            ));
+        }
+        server.output(
+            "chown -R baton-api: /var/lib/baton-groups/api/uploads && systemctl start shop nginx",
+        );
     }
     web.wait_for("baton group list -o json >groups && grep -q '\"trouble\": *\"paused' groups && ! grep -q '\"trouble\": *\"unav' groups");
-    go_on(&lab, &Frozen::of(FOURTH));
-    assert_eq!(json(web, "level")["mesh"], 4);
+    go_on(&lab, &Frozen::of(commit));
+    assert_eq!(json(web, "level")["mesh"], level);
     assert_eq!(web.output("baton run -g api -- printenv TOKEN"), "hunter2-of-api");
     lb.wait_for("curl -sf 127.0.0.1 | grep -qx greeting-of-api");
     let reports =
         lab.servers()[..2].iter().map(|it| it.output("ls /var/lib/baton-groups/api/uploads"));
     assert!(reports.collect::<String>().contains("report"));
     assert!(web.output("baton job show report -g api").contains("succeeded"));
+    Some(lab)
+}
+
+#[test]
+fn servers_of_the_fourth_format_go_on_with_their_group_behind_nginx() {
+    go_on_behind_nginx(FOURTH, 4, &["api"]);
+}
+
+#[test]
+fn servers_of_the_fifth_format_go_on_with_their_domain_runtime_and_key_for_ci() {
+    let Some(lab) = go_on_behind_nginx(FIFTH, 5, &["api", "chat"]) else { return };
+    let (web, page) =
+        (&lab["web2"], "curl -sfk --resolve wiki.example:443:127.0.0.1 https://wiki.example");
+    assert_eq!(lab["lb1"].output(page), "w1");
+    web.output("baton level raise && baton restart -g chat");
+    assert_eq!(web.output("curl -sf localhost:8300"), "of-release");
+    web.output("baton release get wiki@w1 --to wiki && echo w2 >wiki/index.html");
+    web.output("BATON_KEY=$(cat pipeline.key) baton --remote web1:7402 deploy ./wiki --version w2");
+    assert_eq!(lab["lb1"].output(page), "w2");
 }
 
 #[test]

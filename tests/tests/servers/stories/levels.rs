@@ -50,7 +50,7 @@ fn assert_served(lab: &Lab, version: &str) {
 
 /// Returns the servers that have the present program.
 fn upgraded(lab: &Lab) -> Vec<&str> {
-    let is_upgraded = |it: &&Server| it.output("baton level highest") == "5";
+    let is_upgraded = |it: &&Server| it.output("baton level highest") == "6";
     lab.servers().iter().filter(is_upgraded).map(|it| it.name.as_str()).collect()
 }
 
@@ -64,8 +64,11 @@ fn there_and_back(lab: &Lab) {
     deploy(lab, "v2");
     web.output("baton rollout rollback -g web");
     assert_served(lab, "v1");
-    web.output("baton upgrade /var/lib/baton/previous.deb --only web1,web2");
-    assert_eq!(upgraded(lab), [""; 0]);
+    // A repeated command must not bring the new version back.
+    for _ in 0..2 {
+        web.output("baton upgrade /var/lib/baton/previous.deb --only web1,web2");
+        assert_eq!(upgraded(lab), [""; 0]);
+    }
 }
 
 /// Asserts that all servers are at the new level, and have the audit log that began with `audit`, and all rollouts.
@@ -76,7 +79,7 @@ fn assert_history(lab: &Lab, audit: &Value) {
         wait("the same audit log", || {
             (json(server, "audit") == json(&lab["web1"], "audit")).then_some(())
         });
-        assert_eq!(json(server, "level")["mesh"], 5);
+        assert_eq!(json(server, "level")["mesh"], 6);
         let rollouts = json(server, "rollout list -g web");
         let versions: Vec<_> =
             rollouts.as_array().unwrap().iter().map(|it| it["version"].as_str().unwrap()).collect();
@@ -110,7 +113,7 @@ fn five_servers_go_to_the_new_package_back_and_to_its_level_without_a_failed_req
     let refusal = web.shell("baton upgrade old.deb").code(2).stderr;
     assert!(refusal.contains("too old"), "{refusal}");
     follower.output("apt-get install --yes --reinstall --allow-downgrades ./old.deb");
-    follower.wait_for("journalctl -u baton | grep -q 'format version 5'");
+    follower.wait_for("journalctl -u baton | grep -q 'format version 6'");
     // With a disk from before the rise, the old daemon starts.
     follower.output("systemctl stop baton && mv /var/lib/baton/state.redb risen && cp -a state.redb /var/lib/baton && systemctl start baton");
     web.wait_for(&format!("baton status | grep -q 'the upgrade is needed on {}'", follower.name));

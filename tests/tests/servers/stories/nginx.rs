@@ -38,7 +38,7 @@ fn the_setup_of_the_readme_is_upgraded_and_taken_back_without_a_failed_request()
 
     let users = Client::browse((lb1.address, 80).into(), 30);
     for (package, program, version) in
-        [(&new, env!("CARGO_PKG_VERSION"), "v2"), (&old, "0.4.0", "v3")]
+        [(&new, env!("CARGO_PKG_VERSION"), "v2"), (&old, "0.5.0", "v3")]
     {
         laptop.copy_file(package, "/srv/baton.deb");
         laptop.output("chmod a+r /srv/baton.deb");

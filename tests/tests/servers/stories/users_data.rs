@@ -131,7 +131,7 @@ fn a_site_keeps_its_data_through_an_upgrade_a_downgrade_the_new_level_and_the_en
 }
 
 #[test]
-fn the_data_of_a_container_from_the_last_released_package_is_carried_into_its_volume() {
+fn the_data_of_a_container_from_the_last_released_package_outlives_an_update() {
     let (package, names) = (debian_package(), ["web1", "web2"]);
     let Some(lab) = Lab::start(names) else { return };
     // Each server is a mesh of its own, with one of the engines.
@@ -141,18 +141,18 @@ fn the_data_of_a_container_from_the_last_released_package_is_carried_into_its_vo
         let shop = volumes::Shop::found(server, engine);
         shop.deploy("v1");
         shop.write("data");
+        shop.insert_row("/www/shop.db", "before the upgrade");
         server.output("baton upgrade new.deb");
         server.wait_for("baton status | grep '^All is well'");
-        let plan = server.shell("baton plan shop --image shop:v1 --version next").stdout;
-        assert!(
-            plan.contains("loses the data at /www/data") && plan.contains("baton level raise"),
-            "{plan}"
-        );
         server.output("baton level raise");
-        // The old container goes on writing after a command has taken the volume into use.
         assert_eq!(server.output("baton run -- /busybox cat /www/data/file"), "kept");
-        shop.write("data/later");
-        shop.deploy("v2");
-        shop.assert_has("v2", &["data", "data/later"]);
+        // A group that has worked so far gets no new refusal.
+        let said = shop.deploy("v2");
+        assert!(
+            said.contains("warning: on web") && said.contains("/www/shop.db outside"),
+            "{said}"
+        );
+        shop.assert_has("v2", &["data"]);
+        assert_eq!(shop.rescued_row("/www/shop.db"), "before the upgrade");
     }
 }

@@ -123,10 +123,27 @@ impl UnitSupervisor {
         };
         let before =
             if *unit == self.unit { self.launcher.stale_deletion(launch) } else { String::new() };
-        Ok(container.map_or_else(
-            || unit_file::text(unit, &program, &before),
-            |it| container::text(unit, &program, it),
-        ))
+        match container {
+            Some(container) => container::with_rescue(
+                &container::text(unit, &program, container),
+                &self.launcher.group,
+            ),
+            None => Ok(unit_file::text(unit, &program, &before)),
+        }
+    }
+
+    /// Lets the containers that an older baton has started keep their databases, too. That restarts nothing.
+    pub(super) async fn add_rescue(&mut self) -> Result<(), String> {
+        for unit in self.written_workers().into_iter().chain([self.unit.clone()]) {
+            let path = unit_file::path(&unit);
+            let present = std::fs::read_to_string(&path).unwrap_or_default();
+            let text = container::with_rescue(&present, &self.launcher.group)?;
+            if container::is_in_unit(&present) && text != present {
+                unit_file::put(&unit, &text).map_err(failed_at(&path))?;
+                self.systemd.reload().await.map_err(|error| error.to_string())?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the path of a file with variables. Engines read another format than systemd.

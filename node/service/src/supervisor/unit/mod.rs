@@ -324,6 +324,11 @@ impl Supervisor for UnitSupervisor {
 
     async fn find(&mut self) -> ProcessState {
         let mut told = None;
+        if self.launcher.config.container.is_some()
+            && let Err(error) = self.add_rescue().await
+        {
+            tracing::warn!(group = %self.launcher.group, error, "the container's unit keeps no copy of its databases yet");
+        }
         if self.audience() == Audience::Probes {
             self.empty_slot().await; // the controller would take a trial for an instance that serves
         }

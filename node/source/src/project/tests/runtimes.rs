@@ -139,3 +139,17 @@ fn dependencies_get_a_step_of_their_own_only_if_they_need_no_code_of_the_project
         assert_eq!(text.contains("\ninstall = "), is_apart, "{text}");
     }
 }
+
+#[test]
+fn a_lock_file_is_installed_by_its_own_tool() {
+    for (lock, command) in [
+        ("uv.lock", "uv sync --frozen"),
+        ("Pipfile.lock", "pipenv sync"),
+        ("poetry.lock", "poetry install"),
+        ("pdm.lock", "pdm sync"),
+    ] {
+        let text =
+            text(&[("app.py", "app = Flask(__name__)"), ("requirements.txt", "flask"), (lock, "")]);
+        assert!(text.contains(command) && !text.contains(" -r "), "{text}");
+    }
+}

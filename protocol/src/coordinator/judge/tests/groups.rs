@@ -54,6 +54,7 @@ impl Lead {
             direction: Direction::Forward,
             person,
             skips_guard: false,
+            allow_downtime: false,
         };
         self.mesh.ok(1, Command::CreateRollout(new));
         self.passes(2);

@@ -1,0 +1,69 @@
+//! Plans for machines that do not have baton yet, so that a person can agree before anything is installed.
+
+use std::fs::File;
+use std::io::{self, Cursor, Read as _};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use baton_api::exit::Failed;
+use baton_node::preparation::{Request, Shown};
+use serde_json::json;
+
+use super::{Connected, run_all};
+use crate::package::{Offer, System};
+use crate::ssh::mesh::Step;
+use crate::ssh::{Input, Remote, without_user};
+
+impl Connected {
+    /// Returns each machine with the changes that these requests would make there.
+    pub async fn preview(&self, requests: &[Request]) -> Result<Vec<(String, Shown)>, Failed> {
+        let plan = |(_, remote): &(_, Arc<Remote>)| {
+            let (offer, remote, requests) =
+                (Arc::clone(&self.offer), Arc::clone(remote), requests.to_vec());
+            async move { Ok((without_user(&remote.host).to_owned(), plan(&offer, &remote, requests)?)) }
+        };
+        let (plans, failures) = run_all(self.servers.iter().map(plan).collect()).await;
+        let Some(first) = failures.first() else { return Ok(plans) };
+        let lines = Vec::from_iter(failures.iter().map(|failed| failed.message.as_str()));
+        Err(Failed {
+            message: format!("{}\nNothing was changed", lines.join("\n")),
+            exit: first.exit,
+        })
+    }
+}
+
+/// Runs the program of the package from a temporary directory.
+fn plan(offer: &Offer, remote: &Remote, mut requests: Vec<Request>) -> Result<Shown, Failed> {
+    let mut all = Shown::default();
+    requests.retain(Request::asks_for_anything);
+    if requests.is_empty() {
+        return Ok(all);
+    }
+    // A request may hold secrets, so it travels in front of the package, and reaches neither a disk nor a list of processes.
+    let (mut lines, mut reads, mut steps) = (String::new(), String::new(), String::new());
+    for (number, request) in requests.into_iter().enumerate() {
+        lines += &format!("{}\n", json!(Step::Plan(Box::new(request))));
+        reads += &format!("IFS= read -r step{number}\n");
+        steps +=
+            &format!("printf %s \"$step{number}\" | \"$program\" setup-step -o json || exit\n");
+    }
+    let package = offer.choose(&remote.host, &System::of(remote)?)?;
+    let (mut input, (reader, mut writer)) =
+        (Cursor::new(lines).chain(package.open()?), io::pipe().map_err(Failed::error)?);
+    std::thread::spawn(move || io::copy(&mut input, &mut writer));
+    // Programs may be forbidden to run from /tmp.
+    let script = reads + &package.kind.unpack("/var/lib", &steps);
+    let ended = remote.run(&script, Input::File(File::from(OwnedFd::from(reader))))?;
+    if !ended.succeeded {
+        return Err(ended.failure(&remote.host));
+    }
+    for shown in serde_json::Deserializer::from_str(&ended.stdout).into_iter::<Shown>() {
+        let mut shown = shown.map_err(|error| {
+            Failed::error(format!("{}: its plan cannot be read: {error}", remote.host))
+        })?;
+        shown.changes.retain(|change| !all.changes.contains(change));
+        all.changes.extend(shown.changes);
+        all.notes.extend(shown.notes);
+    }
+    Ok(all)
+}

@@ -1,0 +1,107 @@
+//! Facts that Docker and podman give about a container.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use baton_files::engine::Engine;
+
+/// Container that runs, or has run last under its name.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Present {
+    pub(super) id: String,
+    pub(super) created: String,
+    pub(super) state: State,
+    mounts: Option<Vec<Mount>>,
+    #[serde(default)]
+    config: Value,
+    #[serde(default)]
+    graph_driver: Value,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct State {
+    /// First process, or 0 if the container does not run.
+    pub(super) pid: u32,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Mount {
+    #[serde(default)]
+    pub(super) name: String,
+    #[serde(default)]
+    pub(super) source: PathBuf,
+    pub(super) destination: PathBuf,
+}
+
+/// Way in which a path of a container differs from its image.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    Added,
+    Modified,
+}
+
+/// Returns the names of all containers.
+pub(super) async fn names(engine: Engine) -> Result<Vec<String>, String> {
+    let all = engine.ask(&["ps", "--all", "--format={{.Names}}"]).await?;
+    Ok(all.split(['\n', ',']).map(str::to_owned).collect())
+}
+
+/// Returns those of the `wanted` containers that exist.
+pub(super) async fn inspect(engine: Engine, wanted: &[String]) -> Result<Vec<Present>, String> {
+    // The answer to a name that is missing looks like any other failure.
+    let (all, mut present) = (names(engine).await?, Vec::new());
+    for name in wanted.iter().filter(|name| all.contains(name)) {
+        present.push(Present::named(engine, name).await?);
+    }
+    Ok(present)
+}
+
+impl Present {
+    pub(super) async fn named(engine: Engine, name: &str) -> Result<Self, String> {
+        let answer = engine.ask(&["container", "inspect", name]).await?;
+        let [present] = serde_json::from_str::<[Self; 1]>(&answer)
+            .map_err(|error| format!("{engine} inspect: {error}"))?;
+        Ok(present)
+    }
+
+    pub(super) fn mounts(&self) -> impl Iterator<Item = &Mount> {
+        self.mounts.iter().flatten()
+    }
+
+    /// Returns the innermost mount that holds a path.
+    pub(super) fn mount_around(&self, path: &Path) -> Option<&Mount> {
+        self.mounts()
+            .filter(|mount| path.starts_with(&mount.destination))
+            .max_by_key(|mount| mount.destination.iter().count())
+    }
+
+    pub(super) fn working_directory(&self) -> PathBuf {
+        Path::new("/")
+            .join(self.config.get("WorkingDir").and_then(Value::as_str).unwrap_or_default())
+    }
+
+    /// Returns the directory with all that the container has written. Only the storage drivers for overlayfs name one.
+    pub(super) fn upper_directory(&self) -> Option<&Path> {
+        self.graph_driver.pointer("/Data/UpperDir")?.as_str().map(Path::new)
+    }
+
+    /// Returns the paths that the container has written outside its mounts, with their parents.
+    pub(super) async fn changes(
+        &self,
+        engine: Engine,
+    ) -> Result<BTreeMap<PathBuf, Change>, String> {
+        let listed = engine.ask(&["diff", &self.id]).await?;
+        let changes = listed.lines().filter_map(|line| match line.split_once(' ')? {
+            ("A", path) => Some((path.into(), Change::Added)),
+            ("C", path) => Some((path.into(), Change::Modified)),
+            _ => None,
+        });
+        Ok(changes.collect())
+    }
+}

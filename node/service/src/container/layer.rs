@@ -1,0 +1,133 @@
+//! Writable layer of a container: the files that it has written outside its volumes, and that vanish with it.
+//!
+//! Root reads these files, and the container chooses their names. So no path leads through a link or a mount.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Component, Path, PathBuf};
+
+use rustix::fs::FileType;
+
+use super::inspection::Present;
+use baton_files::engine::Engine;
+use baton_host::anchor::Anchor;
+
+/// Beginning of each SQLite database, whatever its name.
+pub(super) const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";
+
+/// Entries of a directory tree that are looked at, which takes a few seconds.
+const ENTRIES_MAX: usize = 500_000;
+
+/// Open layer. It stays readable after its container has stopped.
+pub(super) struct Layer {
+    root: Anchor,
+    /// Paths that the container has written; `None` if `root` has no others.
+    written: Option<BTreeSet<PathBuf>>,
+}
+
+impl Layer {
+    /// Opens the layer of a container. Returns `None` if the container has stopped, and only its engine can read the layer.
+    pub(super) async fn of(engine: Engine, container: &Present) -> Result<Option<Self>, String> {
+        if let Some(root) = container.upper_directory().and_then(|upper| Anchor::open(upper).ok()) {
+            return Ok(Some(Self { root, written: None }));
+        }
+        let Some(root) = root_of(container) else { return Ok(None) };
+        Ok(Some(Self { root, written: Some(written(engine, container).await?) }))
+    }
+
+    /// Returns the paths of the SQLite databases, as the container sees them. Blocks.
+    pub(super) fn databases(&self) -> io::Result<Vec<PathBuf>> {
+        let mut paths = match &self.written {
+            Some(written) => written.iter().cloned().collect(),
+            None => files_below(&self.root, Path::new("/"))?,
+        };
+        paths.retain(|path| self.open(path).is_ok_and(|mut file| has_header(&mut file)));
+        Ok(paths)
+    }
+
+    /// Opens a plain file.
+    pub(super) fn open(&self, path: &Path) -> io::Result<File> {
+        let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::NotFound)?;
+        let parent = self.root.below(&relative(parent))?;
+        // To open a device may have an effect.
+        if FileType::from_raw_mode(parent.stat(name)?.st_mode) != FileType::RegularFile {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let file = parent.open_file(name)?;
+        if file.metadata()?.is_file() { Ok(file) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+}
+
+/// Opens the root directory of a container that runs.
+pub(super) fn root_of(container: &Present) -> Option<Anchor> {
+    Anchor::open(Path::new(&format!("/proc/{}/root/.", container.state.pid))).ok()
+}
+
+/// Returns the paths that a container has written. The engine also lists the places at which it has mounted something.
+pub(super) async fn written(
+    engine: Engine,
+    container: &Present,
+) -> Result<BTreeSet<PathBuf>, String> {
+    let changed = container.changes(engine).await?.into_keys();
+    Ok(changed.filter(|path| container.mount_around(path).is_none()).collect())
+}
+
+/// Reads the beginning of a file, and returns whether it is that of a database.
+pub(super) fn has_header(file: &mut impl Read) -> bool {
+    let mut header = [0; SQLITE_HEADER.len()];
+    file.read_exact(&mut header).is_ok() && header == *SQLITE_HEADER
+}
+
+/// Returns a path of a container as one that stays below any directory.
+pub(super) fn relative(path: &Path) -> PathBuf {
+    path.components().filter(|part| matches!(part, Component::Normal(_))).collect()
+}
+
+/// Returns all entries below `top` that are no directories. Blocks.
+pub(super) fn files_below(root: &Anchor, top: &Path) -> io::Result<Vec<PathBuf>> {
+    let (mut files, mut directories, mut seen) = (Vec::new(), vec![top.to_owned()], 0);
+    while let Some(directory) = directories.pop() {
+        let opened = match root.below(&relative(&directory)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // the container has just deleted it
+            opened => opened?,
+        };
+        for entry in opened.entries()? {
+            seen += 1;
+            if seen > ENTRIES_MAX {
+                return Err(io::Error::other(format!(
+                    "the container has written over {ENTRIES_MAX} files"
+                )));
+            }
+            let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            if is_directory { &mut directories } else { &mut files }
+                .push(directory.join(entry.file_name()));
+        }
+    }
+    Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_database_is_found_by_its_header_and_never_through_a_link() {
+        let (upper, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::fs::create_dir(upper.path().join("app")).unwrap();
+        std::fs::write(upper.path().join("app/orders"), SQLITE_HEADER).unwrap();
+        std::fs::write(upper.path().join("app/thumbs.db"), "another format of the same ending")
+            .unwrap();
+        std::fs::write(outside.path().join("server.db"), SQLITE_HEADER).unwrap();
+        symlink(outside.path(), upper.path().join("out")).unwrap();
+        symlink(outside.path().join("server.db"), upper.path().join("link.db")).unwrap();
+        let listed = ["/app", "/app/orders", "/app/thumbs.db", "/out/server.db", "/link.db"]
+            .map(PathBuf::from);
+        for written in [None, Some(listed.into())] {
+            let layer = Layer { root: Anchor::open(upper.path()).unwrap(), written };
+            assert_eq!(layer.databases().unwrap(), [Path::new("/app/orders")]);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Limit for Docker's own copy of a container's output. The journal has all lines, and Docker's default is a file that grows for ever.
+
+use std::path::Path;
+
+use serde_json::Value;
+
+use baton_files::saved;
+
+/// Docker's default driver, and the options that keep its file small.
+const DRIVER: &str = "json-file";
+const LIMITS: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "3")];
+
+const CONFIG: &str = "/etc/docker/daemon.json";
+const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Returns the options of `docker run` that bound the log, unless the container's `arguments` or the server choose a driver or a size.
+pub(super) fn options(arguments: &[String]) -> Vec<String> {
+    // Docker's API tells the daemon's driver, but not its options.
+    let process = std::fs::read_to_string("/run/docker.pid")
+        .ok()
+        .and_then(|id| id.trim().parse::<u32>().ok());
+    let command =
+        process.and_then(|id| std::fs::read_to_string(format!("/proc/{id}/cmdline")).ok());
+    let words = Vec::from_iter(command.unwrap_or_default().split('\0').map(str::to_owned));
+    let config = saved::read(
+        Path::new(values(&words, "--config-file").last().unwrap_or(&CONFIG)),
+        CONFIG_BYTES_MAX,
+    );
+    missing(
+        &[&words, arguments].concat(),
+        &serde_json::from_str(&config.unwrap_or_default()).unwrap_or_default(),
+    )
+}
+
+fn missing(words: &[String], config: &Value) -> Vec<String> {
+    let driver = values(words, "--log-driver").last().copied().or(config["log-driver"].as_str());
+    let is_set = |name: &str| {
+        config["log-opts"].get(name).is_some()
+            || values(words, "--log-opt").iter().any(|option| option.starts_with(name))
+    };
+    if driver.is_some_and(|driver| driver != DRIVER) || is_set("max-size") {
+        return Vec::new();
+    }
+    // The unit outlasts a change of the daemon's driver, and another driver would refuse these options.
+    let limits = LIMITS
+        .iter()
+        .filter(|(name, _)| !is_set(name))
+        .map(|(name, value)| format!("--log-opt={name}={value}"));
+    [format!("--log-driver={DRIVER}")].into_iter().chain(limits).collect()
+}
+
+/// Returns the values of an option, in both of its spellings.
+fn values<'a>(words: &'a [String], option: &str) -> Vec<&'a str> {
+    let value = |(at, word): (usize, &'a String)| match word.strip_prefix(option)? {
+        "" => words.get(at + 1).map(String::as_str),
+        rest => rest.strip_prefix('='),
+    };
+    words.iter().enumerate().filter_map(value).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_driver_or_a_size_of_the_server_wins() {
+        let added = |words: &str, config| {
+            missing(&Vec::from_iter(words.split(' ').map(String::from)), &config).join(" ")
+        };
+        assert_eq!(
+            added("dockerd", Value::Null),
+            "--log-driver=json-file --log-opt=max-size=10m --log-opt=max-file=3"
+        );
+        assert_eq!(
+            added("--log-opt max-file=9", json!({"log-driver": "json-file"})),
+            "--log-driver=json-file --log-opt=max-size=10m"
+        );
+        assert_eq!(added("", json!({"log-driver": "journald"})), "");
+        assert_eq!(added("", json!({"log-opts": {"max-size": "1g"}})), "");
+        assert_eq!(added("dockerd --log-driver local", Value::Null), "");
+        assert_eq!(added("--log-opt=max-size=1g", Value::Null), "");
+    }
+}

@@ -1,0 +1,140 @@
+//! Copies of the databases of removed containers, and their bounds.
+
+use std::cmp::Reverse;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use baton_protocol::id::GroupName;
+use jiff::Timestamp;
+
+use crate::container::inspection::Present;
+use crate::container::layer::relative;
+use baton_files::access::Access;
+
+/// Directory of all copies. It lies outside the data directory, which people delete to let a server start anew.
+const RESCUED: &str = "/var/lib/baton-rescued";
+
+/// Size of the copy of one container.
+const COPY_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
+/// Number of the newest copies of a group that stay, and of those whose containers had lived longest. A service that crashes makes
+/// an empty database each second, which must not displace the one with the data of a year.
+const COPIES_KEPT: usize = 5;
+
+/// Returns the directory with the copies of a group.
+pub fn directory(group: &GroupName) -> PathBuf {
+    Path::new(RESCUED).join(group.as_str())
+}
+
+/// Copy in the making. It appears whole or not at all.
+pub(super) struct NewCopy {
+    staging: PathBuf,
+    /// Name such as `20300102T030405Z_0123456789ab_86400s`: the time, the container, and how long that had lived.
+    name: String,
+    bytes: u64,
+}
+
+impl NewCopy {
+    /// Begins the copy of a container. Nothing is written unless a file is added.
+    pub(super) fn begin(directory: &Path, name: &str, container: &Present) -> Self {
+        let staging = directory.join(format!(".{name}"));
+        let _ = fs::remove_dir_all(&staging); // of a copy that was killed
+        let now = Timestamp::now();
+        let age = container
+            .created
+            .parse()
+            .map_or(0, |created| now.duration_since(created).as_secs().max(0));
+        let name = format!("{}_{:.12}_{age}s", now.strftime("%Y%m%dT%H%M%SZ"), container.id);
+        Self { staging, name, bytes: 0 }
+    }
+
+    pub(super) fn staging(&self) -> &Path {
+        &self.staging
+    }
+
+    /// Adds the file that the container has at `path`.
+    pub(super) fn add(&mut self, path: &Path, size: u64, contents: impl Read) -> io::Result<()> {
+        self.bytes = self.bytes.saturating_add(size);
+        if self.bytes > COPY_BYTES_MAX {
+            return Err(io::Error::other(format!("they have over {} MiB", COPY_BYTES_MAX >> 20)));
+        }
+        let to = self.staging.join(relative(path));
+        let parents = Vec::from_iter(to.ancestors().skip(1).take_while(|parent| !parent.exists()));
+        parents.iter().rev().try_for_each(|parent| Access::Private.directory(parent))?;
+        let disk = rustix::fs::statvfs(&self.staging)?;
+        if size > disk.f_bavail.saturating_mul(disk.f_frsize) / 2 {
+            return Err(io::Error::other("they would take over half of the free space"));
+        }
+        let mut file = Access::Private.new_file(&to)?;
+        io::copy(&mut contents.take(size), &mut file)?;
+        file.sync_all()?;
+        to.ancestors()
+            .skip(1)
+            .take(parents.len() + 1)
+            .try_for_each(|parent| File::open(parent)?.sync_all())
+    }
+
+    /// Makes the copy appear, and returns its directory; `None` if it has no files.
+    pub(super) fn finish(self) -> io::Result<Option<PathBuf>> {
+        if self.bytes == 0 {
+            return Ok(None);
+        }
+        let (directory, copy) =
+            (self.staging.with_file_name(""), self.staging.with_file_name(&self.name));
+        let names = || {
+            Ok::<_, io::Error>(Vec::from_iter(
+                fs::read_dir(&directory)?
+                    .flatten()
+                    .filter_map(|entry| entry.file_name().into_string().ok()),
+            ))
+        };
+        // A container whose removal has failed comes here again.
+        if let Some(earlier) =
+            names()?.iter().find(|name| name.split('_').nth(1) == self.name.split('_').nth(1))
+        {
+            return fs::remove_dir_all(&self.staging).map(|()| Some(directory.join(earlier)));
+        }
+        fs::rename(&self.staging, &copy)?;
+        File::open(&directory)?.sync_all()?;
+        for old in expired(names()?) {
+            let _ = fs::remove_dir_all(directory.join(old)); // a worker's unit may be doing the same
+        }
+        Ok(Some(copy))
+    }
+}
+
+/// Returns the names of the copies that are too many. A directory that a person has renamed is no copy.
+fn expired(names: Vec<String>) -> Vec<String> {
+    let age = |name: &str| match Vec::from_iter(name.split('_'))[..] {
+        [time, _, age] if time.len() == "20300102T030405Z".len() => {
+            age.strip_suffix('s')?.parse::<u64>().ok()
+        }
+        _ => None,
+    };
+    let mut copies = Vec::from_iter(names.into_iter().filter_map(|name| Some((age(&name)?, name))));
+    copies.sort_by(|(_, one), (_, other)| one.cmp(other));
+    copies.truncate(copies.len().saturating_sub(COPIES_KEPT));
+    copies.sort_by_key(|(age, _)| Reverse(*age));
+    copies.into_iter().skip(COPIES_KEPT).map(|(_, name)| name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crash_loop_displaces_no_copy_of_a_container_that_has_served() {
+        let name = |second: u32, age: u32| format!("20300102T0304{second:02}Z_{second:012}_{age}s");
+        let mut names = vec![name(0, 1), name(1, 86_400), "mine".to_owned()];
+        names.extend((2..50).map(|second| name(second, 1)));
+        let expired = expired(names.clone());
+        names.retain(|name| !expired.contains(name));
+        assert_eq!(names.len(), 2 * COPIES_KEPT + 1);
+        assert!(
+            [name(1, 86_400), name(49, 1), "mine".to_owned()]
+                .iter()
+                .all(|kept| names.contains(kept))
+        );
+    }
+}

@@ -1,0 +1,195 @@
+//! Copy of the SQLite databases that a container has outside its volumes, between its stop and its removal.
+//!
+//! The container's unit runs this before each removal, so it also happens after a crash, at boot, and while no daemon runs. The unit
+//! ignores a failure, because nothing may keep a service from its start.
+
+mod copies;
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use baton_protocol::id::GroupName;
+use tokio::time::{sleep, timeout};
+
+use super::inspection::{Present, inspect, names};
+use super::layer::{self, Layer, SQLITE_HEADER};
+use crate::supervisor::blocking;
+use baton_files::engine::Engine;
+use baton_files::image::files::absolute;
+use copies::NewCopy;
+pub use copies::directory;
+
+/// Word after `baton shim` that leads here. An older baton fails on it, and does nothing.
+pub const COMMAND: &str = "rescue";
+
+/// Ending of the name under which a stopped container stays if its databases cannot be copied.
+pub(super) const UNSAVED: &str = "-unsaved";
+
+/// Endings of the files that hold the last transactions of a database. SQLite makes the file `-shm` anew.
+const JOURNALS: [&str; 2] = ["-wal", "-journal"];
+
+/// Least time for an answer of the engine. It exceeds that of the removal, which must not succeed where this has given up.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for the copy. The unit allows 60 s beyond the stop, and the container must still be set aside after a failure.
+const COPY_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// Runs the rescue. The arguments are the group, the engine's client, the container, and the seconds for an answer of the engine.
+pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let words = Vec::from_iter(arguments.map(|word| word.to_string_lossy().into_owned()));
+    let run = || {
+        let [group, client, name, seconds] = words.as_slice() else {
+            return Err("wrong arguments".to_owned());
+        };
+        let group = group.parse::<GroupName>().map_err(|error| error.to_string())?;
+        let engine = client.rsplit('/').next().unwrap_or(client).parse()?;
+        let patience = ANSWER_TIMEOUT.max(Duration::from_secs(seconds.parse().unwrap_or(0)));
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|error| error.to_string())?;
+        let result = runtime.block_on(rescue(&group, engine, name, patience));
+        // A copy that has taken too long must not hold up the exit.
+        runtime.shutdown_background();
+        result
+    };
+    match run() {
+        Ok(None) => {}
+        Ok(Some(copy)) => println!(
+            "baton: the container had a database outside its volumes. Its copy is in {}",
+            copy.display()
+        ),
+        Err(why) => {
+            eprintln!(
+                "baton: no copy was made of databases outside the container's volumes: {why}"
+            );
+            return ExitCode::FAILURE;
+        }
+    }
+    ExitCode::SUCCESS
+}
+
+async fn rescue(
+    group: &GroupName,
+    engine: Engine,
+    name: &str,
+    patience: Duration,
+) -> Result<Option<PathBuf>, String> {
+    let silent = || format!("{engine} does not answer");
+    let found =
+        timeout(patience, inspect(engine, &[name.to_owned()])).await.map_err(|_| silent())?;
+    let Some(container) = found?.pop() else { return Ok(None) };
+    let stopped = async {
+        // If this fails, the engine exports the files.
+        let layer = Layer::of(engine, &container).await.unwrap_or_default();
+        // After a failed stop, the removal kills the container. A copy of files in use is better than none.
+        (layer, container.state.pid == 0 || engine.stop(&container.id).await.is_ok())
+    };
+    // A stop may rightly take long, but the socket of a dead Docker takes requests, too.
+    let dies = async {
+        loop {
+            sleep(Duration::from_secs(5)).await;
+            if timeout(patience, names(engine)).await.is_err() {
+                break;
+            }
+        }
+    };
+    let (layer, is_stopped) = tokio::select! {
+        stopped = stopped => stopped,
+        () = dies => return Err(silent()),
+    };
+    let copy = NewCopy::begin(&directory(group), name, &container);
+    let staging = copy.staging().to_owned();
+    let copied = timeout(COPY_TIMEOUT, async {
+        match layer {
+            Some(layer) => {
+                blocking(move || from_layer(&layer, copy).map_err(|error| error.to_string())).await
+            }
+            None => from_export(engine, &container, copy).await,
+        }
+    });
+    let why = match copied.await {
+        Ok(Ok(copy)) => return Ok(copy),
+        Ok(Err(why)) => why,
+        Err(_) => format!("the copy has taken over {COPY_TIMEOUT:?}"),
+    };
+    let _ = std::fs::remove_dir_all(staging);
+    if !is_stopped {
+        return Err(why); // under another name, it would keep the port of the service
+    }
+    // The removal goes by the name. An earlier container keeps this one, so that there is one at most.
+    let kept = format!("{name}{UNSAVED}");
+    Err(
+        match timeout(ANSWER_TIMEOUT, engine.ask(&["rename", &container.id, &kept]))
+            .await
+            .unwrap_or_else(|_| Err(silent()))
+        {
+            Ok(_) => format!(
+                "{why}. The stopped container stays as {kept}. Take its files with {engine} cp, and then remove it"
+            ),
+            Err(also) => format!("{why}. The container cannot stay either: {also}"),
+        },
+    )
+}
+
+fn journals(database: &Path) -> [PathBuf; 2] {
+    JOURNALS.map(|ending| OsString::from_iter([database.as_os_str(), ending.as_ref()]).into())
+}
+
+fn from_layer(layer: &Layer, mut copy: NewCopy) -> io::Result<Option<PathBuf>> {
+    for database in layer.databases()? {
+        for path in journals(&database).into_iter().chain([database]) {
+            match layer.open(&path) {
+                Ok(file) => copy.add(&path, file.metadata()?.len(), file)?,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    copy.finish()
+}
+
+/// Takes the databases from an archive of the whole container, which is slow. It is the only way to a stopped one without overlayfs.
+async fn from_export(
+    engine: Engine,
+    container: &Present,
+    copy: NewCopy,
+) -> Result<Option<PathBuf>, String> {
+    let written = layer::written(engine, container).await?;
+    if written.is_empty() {
+        return Ok(None);
+    }
+    let (archive, pipe) = io::pipe().map_err(|error| error.to_string())?;
+    let reading =
+        blocking(move || from_archive(archive, &written, copy).map_err(|error| error.to_string()));
+    let question = ["export", &container.id];
+    let (sent, copy) = tokio::join!(engine.send(&question, pipe.into()), reading);
+    // A failure of the reader closes the pipe, and is the cause if the engine fails, too.
+    let copy = copy?;
+    sent.and_then(|()| copy.finish().map_err(|error| error.to_string()))
+}
+
+fn from_archive(
+    archive: impl Read,
+    written: &BTreeSet<PathBuf>,
+    mut copy: NewCopy,
+) -> io::Result<NewCopy> {
+    let (mut archive, mut wanted) = (tar::Archive::new(archive), BTreeSet::new());
+    // The engines sort the names, so a database comes before its journals.
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        let (path, size) = (absolute(&entry.path()?), entry.size());
+        if wanted.contains(&path) {
+            copy.add(&path, size, entry)?;
+        } else if written.contains(&path) && layer::has_header(&mut entry) {
+            copy.add(&path, size, SQLITE_HEADER.chain(entry))?;
+            wanted.extend(journals(&path));
+        }
+    }
+    io::copy(&mut archive.into_inner(), &mut io::sink())?;
+    Ok(copy)
+}

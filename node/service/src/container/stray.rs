@@ -1,0 +1,154 @@
+//! SQLite databases that the containers of a group keep outside their volumes, so that the next release would not get them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::fleet::settings::definition::{GroupKind, Layout};
+use baton_protocol::slot::Slot;
+use serde::{Deserialize, Serialize};
+
+use super::inspection::{Change, Present, names};
+use super::layer::{Layer, files_below, root_of};
+use super::rescue::UNSAVED;
+use super::volumes;
+use crate::supervisor::blocking;
+use baton_files::engine::Engine;
+use baton_host::config::GroupConfig;
+
+/// Databases of one container that are reported.
+const DATABASES_MAX: usize = 200;
+
+/// Database in the writable layer of a container.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StrayDatabase {
+    /// Full path in the container.
+    pub path: PathBuf,
+    /// Whether the next start moves it into a volume, because `persist` has its directory.
+    pub is_in_persist: bool,
+    /// Whether the container is that of the service. A new volume takes no files from a worker.
+    pub is_of_service: bool,
+    /// Its directory as `persist` would name it; `None` if a volume there would hide files of the image.
+    directory: Option<String>,
+}
+
+impl StrayDatabase {
+    /// Returns the value of `--persist` that keeps the database, if a group of this kind accepts one.
+    pub fn persist(&self, kind: Option<GroupKind>) -> Option<&str> {
+        self.directory.as_deref().filter(|directory| {
+            let layout =
+                Layout { persist: [(*directory).to_owned()].into(), kind, ..Layout::default() };
+            layout.check().is_ok()
+                && !directory.contains(',')
+                && !volumes::looks_like_file(directory.as_ref())
+        })
+    }
+}
+
+/// Containers that a group has on this server.
+pub(crate) struct Containers {
+    engine: Engine,
+    /// Name of each container, and whether it is one of the service.
+    in_use: Vec<(String, bool)>,
+    /// Stopped containers whose databases could not be copied.
+    pub(crate) unsaved: Vec<String>,
+}
+
+impl Containers {
+    /// Asks the engine. Returns `None` for a group without one.
+    pub(crate) async fn of(config: &GroupConfig) -> Result<Option<Self>, String> {
+        let Some(container) = &config.container else { return Ok(None) };
+        let slots = Slot::BOTH.map(|slot| config.unit_of(slot).container_name());
+        let worker = config.unit.worker_prefix().replace(':', "__");
+        let mut found = Self { engine: container.engine, in_use: Vec::new(), unsaved: Vec::new() };
+        for name in names(container.engine).await? {
+            let own = name.strip_suffix(UNSAVED).unwrap_or(&name);
+            let is_of_service = slots.iter().chain(&container.name).any(|slot| slot == own);
+            match is_of_service || own.starts_with(&worker) {
+                true if own == name => found.in_use.push((name, is_of_service)),
+                true => found.unsaved.push(name),
+                false => {}
+            }
+        }
+        Ok(Some(found))
+    }
+
+    /// Looks into each container that can be read.
+    pub(crate) async fn databases(
+        &self,
+        persist: &[PathBuf],
+        disposable: &[PathBuf],
+    ) -> Result<Vec<StrayDatabase>, String> {
+        let mut all = Vec::new();
+        for (name, is_of_service) in &self.in_use {
+            let container = Present::named(self.engine, name).await?;
+            let Some(layer) = Layer::of(self.engine, &container).await? else { continue };
+            let mut paths =
+                blocking(move || layer.databases().map_err(|error| error.to_string())).await?;
+            // Programs fill their caches again, and a browser has dozens of databases there.
+            paths.retain(|path| path.iter().all(|part| part != ".cache"));
+            paths.retain(|path| !disposable.iter().any(|above| path.starts_with(above)));
+            // Those that are safe must not displace another one.
+            let working = container.working_directory();
+            paths.sort_by_key(|path| {
+                persist.iter().any(|kept| path.starts_with(working.join(kept)))
+            });
+            if paths.is_empty() {
+                continue;
+            }
+            let (changes, persist, is_of_service) =
+                (container.changes(self.engine).await?, persist.to_vec(), *is_of_service);
+            let describe = move |path: PathBuf| {
+                let (working, parent) = (container.working_directory(), path.with_file_name(""));
+                let keeps = |kept: &PathBuf| {
+                    parent.starts_with(working.join(kept)) && !volumes::looks_like_file(kept)
+                };
+                let named = parent
+                    .strip_prefix(&working)
+                    .ok()
+                    .filter(|below| *below != Path::new(""))
+                    .unwrap_or(&parent);
+                StrayDatabase {
+                    is_in_persist: is_of_service && persist.iter().any(keeps),
+                    is_of_service,
+                    directory: (is_of_service && has_only_data(&container, &changes, &parent))
+                        .then(|| PathBuf::from_iter(named).display().to_string()),
+                    path,
+                }
+            };
+            all.extend(
+                blocking(move || {
+                    Ok(Vec::from_iter(paths.into_iter().take(DATABASES_MAX).map(describe)))
+                })
+                .await?,
+            );
+        }
+        Ok(all)
+    }
+}
+
+/// Returns the databases that the containers of a group have outside their volumes and outside `disposable`.
+///
+/// # Errors
+/// The engine does not answer, or a container cannot be read.
+pub async fn databases(
+    config: &GroupConfig,
+    disposable: &[PathBuf],
+) -> Result<Vec<StrayDatabase>, String> {
+    match Containers::of(config).await? {
+        Some(containers) => containers.databases(&config.group_persist, disposable).await,
+        None => Ok(Vec::new()),
+    }
+}
+
+/// Returns whether the container itself has made each file of a directory. Blocks.
+fn has_only_data(
+    container: &Present,
+    changes: &BTreeMap<PathBuf, Change>,
+    directory: &Path,
+) -> bool {
+    let is_added = |path: &Path| changes.get(path) == Some(&Change::Added);
+    let files = || files_below(&root_of(container)?, directory).ok();
+    !["/", "/tmp"].map(Path::new).contains(&directory)
+        && (is_added(directory)
+            || files().is_some_and(|files| files.iter().all(|file| is_added(file))))
+}

@@ -1,0 +1,166 @@
+//! Data that a service has written to its HOME. No write fails there, so nobody learns that a server has the only copy.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use baton_protocol::id::GroupName;
+
+use baton_host::config::{GroupConfig, UnitOrigin};
+use baton_host::user;
+
+/// Directory of the home directories that baton gives to users. npm, Bundler and many libraries write there.
+pub(crate) const HOMES: &str = "/var/lib/baton-home";
+
+/// Paths in a home that tools fill again by themselves, or that belong to a login.
+const NO_DATA: [&str; 31] = [
+    ".bash_logout",
+    ".bash_profile",
+    ".bashrc",
+    ".bun",
+    ".bundle",
+    ".cargo",
+    ".config/configstore",
+    ".config/go/telemetry",
+    ".config/nextjs-nodejs",
+    ".gem",
+    ".gradle",
+    ".java/fonts",
+    ".lesshst",
+    ".local/bin",
+    ".local/lib",
+    ".local/share/gem",
+    ".local/share/pnpm",
+    ".local/share/uv",
+    ".local/state/pnpm",
+    ".m2",
+    ".node-gyp",
+    ".npm",
+    ".nvm",
+    ".profile",
+    ".pyenv",
+    ".rbenv",
+    ".rustup",
+    ".ssh",
+    ".viminfo",
+    ".yarn",
+    ".yarnrc",
+];
+
+/// Names of caches at any depth, in small letters.
+const CACHES: [&str; 5] = [".cache", "cache", "caches", "__pycache__", "node_modules"];
+
+/// Entries of a home that are looked at. Beyond that, a directory counts as data.
+const ENTRIES_MAX: usize = 10_000;
+
+/// Entries with data that are named. For more, the home itself is.
+const NAMED_MAX: usize = 5;
+
+/// Returns the home of a group's service on a server whose `node.toml` names no user.
+pub fn usual(group: &GroupName) -> PathBuf {
+    Path::new(HOMES).join(user::of_group(group.as_str()))
+}
+
+/// Returns whether a path lies in a home that baton has made. Only services write there, and no person who logs in.
+pub fn is_managed(path: &Path) -> bool {
+    path.starts_with(HOMES)
+}
+
+/// Returns the entries of a service's home that hold data. Blocks.
+pub(crate) fn data(group: &GroupName, config: &GroupConfig) -> Vec<PathBuf> {
+    let user = match &config.unit.origin {
+        UnitOrigin::Generated { user: None } => {
+            return data_in(&usual(group), &config.unit.directory);
+        }
+        UnitOrigin::Generated { user: Some(user) } => user.clone(),
+        UnitOrigin::Adopted => {
+            let shown = Command::new("systemctl")
+                .args(["show", "--value", "--property=User", "--", &config.unit.name])
+                .output();
+            String::from_utf8_lossy(&shown.map(|output| output.stdout).unwrap_or_default())
+                .trim()
+                .to_owned()
+        }
+    };
+    // The files in root's home are those of the administrators.
+    if matches!(user.as_str(), "" | "root" | "0") {
+        return Vec::new();
+    }
+    data_in(
+        &user::own_home(&user).unwrap_or_else(|| Path::new(HOMES).join(user)),
+        &config.unit.directory,
+    )
+}
+
+/// `served` is the directory of the releases. Its data is the matter of `persist`.
+fn data_in(home: &Path, served: &Path) -> Vec<PathBuf> {
+    let views = served
+        .with_file_name(format!(".{}.baton", served.file_name().unwrap_or_default().display()));
+    let is_ignored = |path: &Path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        CACHES.contains(&name.as_str())
+            || (name.starts_with('.') && name.ends_with("_history"))
+            || NO_DATA.iter().any(|known| path.strip_prefix(home) == Ok(Path::new(known)))
+            || path.starts_with(served)
+            || path == views
+    };
+    let entries = |directory: &Path| {
+        directory
+            .read_dir()
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+            .take(ENTRIES_MAX + 1)
+    };
+    let mut seen = 0;
+    let mut holds_data = |top: &PathBuf| {
+        let mut left = vec![top.clone()];
+        while let Some(path) = left.pop() {
+            let Some(found) = path.symlink_metadata().ok().filter(|_| !is_ignored(&path)) else {
+                continue;
+            };
+            seen += 1;
+            if seen > ENTRIES_MAX || (found.is_file() && found.len() > 0) {
+                return true;
+            }
+            if found.is_dir() && !path.join("CACHEDIR.TAG").exists() {
+                left.extend(entries(&path));
+            }
+        }
+        false
+    };
+    let mut data =
+        Vec::from_iter(entries(home).filter(|entry| holds_data(entry)).take(NAMED_MAX + 1));
+    data.sort();
+    if data.len() > NAMED_MAX { vec![home.to_owned()] } else { data }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn caches_links_and_the_release_are_no_data() {
+        let home = tempfile::tempdir().unwrap();
+        let write = |path: &str| {
+            std::fs::create_dir_all(home.path().join(path).parent().unwrap()).unwrap();
+            std::fs::write(home.path().join(path), "x").unwrap();
+        };
+        [
+            ".npm/_logs/a",
+            ".cache/pip/a",
+            ".config/tool/Cache/a",
+            ".local/share/pnpm/a",
+            "t/CACHEDIR.TAG",
+            ".python_history",
+            "app/app.js",
+        ]
+        .into_iter()
+        .for_each(write);
+        std::os::unix::fs::symlink("/etc", home.path().join("link")).unwrap();
+        let data = || data_in(home.path(), &home.path().join("app"));
+        assert_eq!(data(), Vec::<PathBuf>::new());
+        [".node-red/flows.json", ".local/share/shop/orders"].into_iter().for_each(write);
+        assert_eq!(data(), [".local", ".node-red"].map(|name| home.path().join(name)));
+    }
+}

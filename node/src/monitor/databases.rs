@@ -1,0 +1,151 @@
+//! Question which databases the containers of a group have outside their volumes, before a rollout replaces them.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use baton_protocol::fleet::settings::definition::GroupKind;
+use baton_protocol::id::{GroupName, NodeId};
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use crate::driver::NodeHandle;
+use baton_api::text::named;
+use baton_api::view::Plan;
+use baton_host::config::Config;
+use baton_service::container::rescue;
+use baton_service::container::stray::{self, StrayDatabase};
+use baton_service::fitness::Needs;
+
+/// Time limit for an answer. Without overlayfs, an engine compares the whole container with its image.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Paths that an advised command names.
+const ADVISED_MAX: usize = 10;
+
+type Answer = Result<Vec<StrayDatabase>, String>;
+
+/// Question to one server.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Question {
+    databases_of: GroupName,
+    /// Paths whose databases are left out of the answer, which has a limited length.
+    disposable: Vec<PathBuf>,
+}
+
+impl Question {
+    pub(super) async fn answer(self, config: &Config) -> Vec<u8> {
+        let answer: Answer = match config.groups.get(&self.databases_of) {
+            Some(settings) => stray::databases(settings, &self.disposable).await,
+            None => Ok(Vec::new()),
+        };
+        serde_json::to_vec(&answer).unwrap_or_default()
+    }
+}
+
+async fn ask(node: &NodeHandle, question: &Question, server: NodeId) -> Answer {
+    let question = serde_json::to_vec(question).map_err(|error| error.to_string())?;
+    let answer = node.ask(server, question, ANSWER_TIMEOUT).await;
+    let answer = answer.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    answer.ok_or("the server does not answer, or has an older baton")?
+}
+
+/// Adds the databases that these servers would discard to a plan: as a refusal if the group protects them, and as a warning otherwise.
+pub(super) async fn add_to(
+    plan: &mut Plan,
+    node: &NodeHandle,
+    group: &GroupName,
+    servers: Vec<(NodeId, String)>,
+    needs: &Needs,
+) {
+    let name = group.clone();
+    let known = node.look(move |this, _| {
+        let group = this.fleet().groups().get(&name)?;
+        Some((group.protects_databases, group.settings.definition.clone().unwrap_or_default()))
+    });
+    let Some((protects, definition)) = known.await.flatten() else { return };
+    let is_lost = |database: &StrayDatabase| {
+        let is_in_volume = database.is_of_service
+            && needs.volumes.iter().any(|volume| database.path.starts_with(volume));
+        !(database.is_in_persist || is_in_volume)
+    };
+    let disposable = definition.disposable.iter().flatten().map(PathBuf::from).collect();
+    let question = Question { databases_of: group.clone(), disposable };
+    let answers =
+        join_all(Vec::from_iter(servers.iter().map(|(id, _)| ask(node, &question, *id)))).await;
+    let (mut lost, mut holders) = (Vec::new(), BTreeSet::new());
+    for ((_, server), answer) in servers.into_iter().zip(answers) {
+        match answer {
+            Ok(found) if found.iter().any(is_lost) => {
+                lost.extend(found.into_iter().filter(is_lost));
+                holders.insert(server);
+            }
+            Ok(_) => {}
+            Err(why) => plan.warnings.push(format!("on {server}: baton cannot look for databases outside the container's volumes: {why}")),
+        }
+    }
+    if lost.is_empty() {
+        return;
+    }
+    let paths =
+        Vec::from_iter(BTreeSet::from_iter(lost.iter().map(|database| database.path.clone())));
+    let finding = format!(
+        "on {}: a container has the SQLite database {} outside its volumes, so the next container does not get that data",
+        Vec::from_iter(holders).join(", "),
+        named(&paths)
+    );
+    let (remedies, copies) =
+        (remedies(group, definition.layout.kind, &lost, &paths), rescue::directory(group));
+    let text = format!(
+        "{finding}.\n{remedies}\nWhen a container stops, baton keeps a copy of such a database in {}, if it has at most 1 GiB and the disk has room",
+        copies.display()
+    );
+    match protects && !needs.is_return {
+        true => plan.discarded = Some(text),
+        false => plan.lost_data.push(text),
+    }
+}
+
+fn remedies(
+    group: &GroupName,
+    kind: Option<GroupKind>,
+    lost: &[StrayDatabase],
+    paths: &[PathBuf],
+) -> String {
+    // A container chooses these names, and a person pastes the command.
+    let word = |values: Vec<String>| {
+        let list = Vec::from_iter(values.into_iter().take(ADVISED_MAX))
+            .join(",")
+            .replace(char::is_control, "?");
+        match list.chars().all(|sign| sign.is_ascii_alphanumeric() || "/._-,".contains(sign)) {
+            true => list,
+            false => format!("'{}'", list.replace('\'', r"'\''")),
+        }
+    };
+    let directories = BTreeSet::from_iter(
+        lost.iter().filter_map(|database| database.persist(kind)).map(str::to_owned),
+    );
+    let mut lines = Vec::new();
+    if !directories.is_empty() {
+        lines.push(format!(
+            "To keep the data: baton group set {group} --persist {}",
+            word(directories.into_iter().collect())
+        ));
+    }
+    let unkept = BTreeSet::from_iter(
+        lost.iter()
+            .filter(|database| database.persist(kind).is_none())
+            .map(|database| database.path.clone()),
+    );
+    if !unkept.is_empty() {
+        lines.push(format!(
+            "To keep {}, move it to a directory that has no files of the image, and make that a VOLUME. The steps are in baton's docs/reference/containers.md",
+            named(&Vec::from_iter(unkept))
+        ));
+    }
+    let paths = word(paths.iter().map(|path| path.display().to_string()).collect());
+    lines.push(format!(
+        "If the service can do without the data: baton group set {group} --disposable {paths}"
+    ));
+    lines.join("\n")
+}
