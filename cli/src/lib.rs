@@ -21,6 +21,7 @@ mod package;
 mod preparation;
 mod progress;
 mod prompt;
+mod proxies;
 mod settings;
 mod signals;
 mod source_options;

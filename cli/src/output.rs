@@ -54,7 +54,8 @@ pub fn print_line(text: &str) {
 /// Prints a line to standard error.
 pub fn tell_line(line: &str) {
     use std::io::Write as _;
-    let _ = writeln!(std::io::stderr(), "{}", printable(line));
+    // In one write, or ssh may put standard output between the line and its end.
+    let _ = std::io::stderr().write_all(format!("{}\n", printable(line)).as_bytes());
 }
 
 /// Asks a person at a terminal whether to go on. Scripts always do.

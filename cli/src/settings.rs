@@ -126,7 +126,9 @@ impl Activation {
             );
         } else if request.dry_run {
             words += "\nnothing was changed";
-        } else if retry_command(&view).is_some() && (request.build == Some(true) || request.build_only) {
+        } else if retry_command(&view).is_some()
+            && (request.build == Some(true) || request.build_only)
+        {
             words += "\nthe last rollout has failed. To build with these settings, deploy the project again";
         } else if let Some(retry) = retry_command(&view) {
             words += &format!(

@@ -56,6 +56,9 @@ impl Succession {
         if self.serves {
             lines.push(await_serving(shared, group, &request.servers).await?);
         }
+        if self.balances {
+            lines.extend(crate::proxies::apply(shared, group).await?);
+        }
         Ok(lines)
     }
 }

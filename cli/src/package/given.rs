@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 use baton_api::exit::Failed;
 use baton_files::access::{self, Access};
@@ -39,12 +40,14 @@ pub struct Package {
     needs: Needs,
     /// Bytes that a server gets. They are a copy, because an upgrade replaces the file that the server keeps for the way back.
     sent: NamedTempFile,
+    /// Program that is not in that file yet. Compressing it takes seconds, and the servers may have it already.
+    uncompressed: Mutex<Option<Vec<u8>>>,
 }
 
 impl Package {
     /// Returns the running program.
     pub fn running() -> Result<Self, Failed> {
-        let package = Program::running().and_then(|it| Self::of_program(&it, VERSION));
+        let package = Program::running().and_then(|it| Self::of_program(it, VERSION));
         package.map_err(|error| Failed::error(format!("this program cannot be copied: {error}")))
     }
 
@@ -69,10 +72,10 @@ impl Package {
             [0x1f, 0x8b, ..] => {
                 let program = access::temporary_file(std::env::temp_dir(), "baton-")?;
                 let version = archive::extract(path, program.path())?;
-                Self::of_program(&Program::read(program.path())?, &version)
+                Self::of_program(Program::read(program.path())?, &version)
             }
             [0x7f, b'E', b'L', b'F', ..] => {
-                Self::of_program(&Program::read(path)?, &version_of(path)?)
+                Self::of_program(Program::read(path)?, &version_of(path)?)
             }
             _ => Err(io::Error::other(
                 "this is neither a .deb, an .rpm, a .tar.gz nor the program baton",
@@ -91,17 +94,36 @@ impl Package {
         let processor = Processor::named(&processor).map_err(io::Error::other)?;
         let mut sent = access::temporary_file(std::env::temp_dir(), "baton-")?;
         io::copy(&mut File::open(path)?, &mut sent)?;
-        Ok(Self { kind, version, needs: Needs { processor, glibc: None }, sent })
+        Ok(Self {
+            kind,
+            version,
+            needs: Needs { processor, glibc: None },
+            sent,
+            uncompressed: Mutex::default(),
+        })
     }
 
-    fn of_program(program: &Program, version: &str) -> io::Result<Self> {
+    fn of_program(program: Program, version: &str) -> io::Result<Self> {
         let sent = access::temporary_file(std::env::temp_dir(), "baton-")?;
-        Access::Private.write(&sent, gzip(&program.bytes, Compression::fast())?)?;
-        Ok(Self { kind: Kind::Program, version: version.to_owned(), needs: program.needs, sent })
+        let uncompressed = Mutex::new(Some(program.bytes));
+        Ok(Self {
+            kind: Kind::Program,
+            version: version.to_owned(),
+            needs: program.needs,
+            sent,
+            uncompressed,
+        })
     }
 
     /// Opens the input for the scripts of its [`Kind`].
     pub fn open(&self) -> Result<File, Failed> {
+        let mut uncompressed = self.uncompressed.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(program) = uncompressed.as_ref() {
+            gzip(program, Compression::fast())
+                .and_then(|bytes| Access::Private.write(&self.sent, bytes))
+                .map_err(Failed::error)?;
+            *uncompressed = None;
+        }
         self.sent.reopen().map_err(Failed::error)
     }
 

@@ -11,7 +11,7 @@
 //! * `hooks`, `tasks`, [`environment`]: commands beside the service; `command`: a short command whose end is waited for
 //! * [`agent_check`], `askers`, `check_request`, `http_check`: the agent that tells balancers whether to send to it
 //! * `variables`: its files of variables; `fitness`: what this server has against a release; [`effect`]: which settings of the group reach it;
-//!   [`storage`]: whether other servers see its users' files
+//!   [`storage`]: whether other servers see its users' files; [`proxies`]: the balancers whose headers it may believe
 //! * `settings`: changes of its configuration; [`secrets`]: values that no report may quote; [`logs`], [`output`]: its output;
 //!   [`excerpt`]: the lines of it that name a cause
 
@@ -46,6 +46,7 @@ pub mod offer;
 pub mod output;
 mod preparation;
 pub mod probe;
+pub mod proxies;
 pub mod removal;
 mod runtime;
 pub mod secrets;

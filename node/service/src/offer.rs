@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use baton_protocol::baton_toml::service::ServiceSpec;
 use baton_protocol::id::{ReleaseId, RevisionId};
 use baton_protocol::node::settings::{Offer, OpenRevision};
+use tokio::sync::watch;
 
 use super::effect::own_variables;
 use super::launch::{Launch, Launcher};
@@ -19,15 +20,25 @@ const STARTED_WITH: &str = "revision";
 
 /// Present offer for one group. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct SharedOffer(Arc<RwLock<Offer>>);
+pub(crate) struct SharedOffer(watch::Sender<Offer>);
 
 impl SharedOffer {
     pub(crate) fn set(&self, offer: Offer) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = offer;
+        self.0.send_replace(offer);
     }
 
     fn get(&self) -> Offer {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.borrow().clone()
+    }
+
+    /// Returns a receiver that wakes at each new offer.
+    pub(crate) fn changes(&self) -> watch::Receiver<Offer> {
+        self.0.subscribe()
+    }
+
+    /// Returns the hosts of each balancer.
+    pub(crate) fn proxies(&self) -> Vec<Vec<String>> {
+        self.get().proxies
     }
 
     /// Returns whether containers get volumes that baton names.

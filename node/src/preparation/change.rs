@@ -221,6 +221,9 @@ fn install(packages: &[&str]) -> Result<(), String> {
         "apt-get",
         "-qy",
         "-oDPkg::Lock::Timeout=300",
+        // Nobody could answer dpkg's question about a configuration file that is there already. The file stays.
+        "-oDPkg::Options::=--force-confdef",
+        "-oDPkg::Options::=--force-confold",
     ];
     // One broken source of packages fails the update, and may not matter.
     let updated = output(&[&apt[..], &["update"]].concat());

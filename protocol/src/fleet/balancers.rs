@@ -12,6 +12,7 @@ use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
 use crate::id::{GroupName, LogIndex, NodeId, NodeName};
 use crate::limits::WATCHERS_MAX;
+use crate::membership::Address;
 use crate::time::UnixTime;
 
 /// Bytes of the words on one certificate.
@@ -161,6 +162,21 @@ impl Group {
 }
 
 impl Fleet {
+    /// Returns the hosts of each balancer whose headers the service on `node` may believe: those that an order has named, and those whose
+    /// root has connected them by the right of their token. One that is off stays, because it comes back without a restart of the service.
+    pub fn trusted_proxies(&self, name: &GroupName, node: NodeId) -> Vec<Vec<String>> {
+        let Some(group) = self.groups.get(name) else { return Vec::new() };
+        let named = group.settings.definition.iter().flat_map(|definition| &definition.balancers);
+        let balancers = BTreeSet::from_iter(
+            named.chain(&group.balancers.off).copied().chain(group.watchers_of(node)),
+        );
+        let host = |address: &Address| {
+            Some(address.as_str().rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned())
+        };
+        let members = balancers.iter().filter_map(|balancer| self.members.get(balancer));
+        members.map(|member| member.addresses.iter().filter_map(host).collect()).collect()
+    }
+
     pub(super) fn apply_balancers(
         &mut self,
         entry: (LogIndex, UnixTime),
@@ -278,6 +294,17 @@ mod tests {
         };
         let report = CertificateReport { answers: LogIndex(7), domains: [(shop(), state)].into() };
         Command::Balancers(BalancerCommand::Certificates("web".parse().unwrap(), report))
+    }
+
+    #[test]
+    fn a_service_trusts_only_its_balancer_also_while_that_is_off() {
+        let trusted = |mesh: &Mesh| mesh.fleet.trusted_proxies(&"web".parse().unwrap(), node(1));
+        let mut mesh = behind_n3();
+        mesh.fleet.member_mut(node(3)).unwrap().addresses =
+            ["10.0.0.3:7400", "[fd00::3]:7400"].map(|text| text.parse().unwrap()).into();
+        assert_eq!(trusted(&mesh), [["10.0.0.3", "fd00::3"]]);
+        mesh.ok(1, off(3));
+        assert_eq!(trusted(&mesh), [["10.0.0.3", "fd00::3"]]);
     }
 
     #[test]

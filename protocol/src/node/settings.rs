@@ -44,6 +44,8 @@ pub struct Offer {
     pub on_trial: Option<(ReleaseId, Arc<OpenRevision>)>,
     /// Whether containers get volumes that baton names. A server that goes back to a daemon below the fifth level would not mount them.
     pub keeps_volumes: bool,
+    /// Hosts of each balancer whose headers the service may believe.
+    pub proxies: Vec<Vec<String>>,
 }
 
 impl Offer {
@@ -56,11 +58,20 @@ impl Offer {
     }
 }
 
+/// Facts from which an offer is made. They are compared without opening any secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct OfferSource {
+    revisions: WantedSettings,
+    lacks_keys: bool,
+    keeps_volumes: bool,
+    proxies: Vec<Vec<String>>,
+}
+
 /// State of this node's work on settings.
 #[derive(Debug, Default)]
 pub(super) struct LocalSettings {
-    /// Revisions that the runtime was offered last, whether the node had all keys then, and whether it kept volumes.
-    offered: BTreeMap<GroupName, (WantedSettings, bool, bool)>,
+    /// Source of the last offer for each group.
+    offered: BTreeMap<GroupName, OfferSource>,
     /// Time since which a server of each group lacks a key.
     lacking_since: BTreeMap<GroupName, Instant>,
 }
@@ -87,6 +98,7 @@ impl Node {
         Offer {
             usual: open(wanted.usual),
             keeps_volumes: self.keeps_volumes(),
+            proxies: self.fleet().trusted_proxies(group, self.config.node),
             on_trial: wanted.on_trial.map(|(release, id)| (release, open(id))),
         }
     }
@@ -103,16 +115,14 @@ impl Node {
                 .groups()
                 .get(&name)
                 .is_none_or(|it| it.settings.is_open_to(self.config.node));
-            let state = (
-                self.fleet().wanted_settings(&name, self.config.node),
-                is_open,
-                self.keeps_volumes(),
-            );
-            if self.settings.offered.insert(name.clone(), state).unwrap_or((
-                WantedSettings::default(),
-                true,
-                false,
-            )) != state
+            let source = OfferSource {
+                revisions: self.fleet().wanted_settings(&name, self.config.node),
+                lacks_keys: !is_open,
+                keeps_volumes: self.keeps_volumes(),
+                proxies: self.fleet().trusted_proxies(&name, self.config.node),
+            };
+            if self.settings.offered.insert(name.clone(), source.clone()).unwrap_or_default()
+                != source
             {
                 let offer = self.offer(&name);
                 self.outputs.push_back(Output::Settings(name, offer));

@@ -21,7 +21,7 @@ use crate::behind_options::{BehindOptions, next_step};
 use crate::context::Shared;
 use crate::domain_options::{DomainOptions, Merge};
 use crate::laptop::relay::Relay;
-use crate::output::done;
+use crate::output::{Format, done, tell_line};
 use crate::preparation::{self, Agreement, Consent, Server};
 use crate::settings::{await_joined, await_serving, view_of, warn_of_effects};
 use crate::ssh::destination;
@@ -382,6 +382,12 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
     }
     if !servers.is_empty() {
         lines.insert(0, await_serving(shared, &group, &servers).await?);
+    }
+    if !balancers.is_empty() {
+        let restart = crate::proxies::apply(shared, &group).await?;
+        // JSON has none of the lines.
+        restart.iter().filter(|_| shared.output != Format::Text).for_each(|line| tell_line(line));
+        lines.extend(restart);
     }
     let view = view_of(shared, &group).await?;
     let former = before

@@ -51,12 +51,13 @@ pub fn processor(tree: &Path) -> Option<String> {
     Some(architecture).filter(|it| is_word && !it.is_empty() && it != "unknown")
 }
 
-/// Places that the configuration of an image declares.
+/// Places and variables that the configuration of an image declares.
 #[derive(Debug, Default, serde::Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Places {
     working_dir: Option<PathBuf>,
     volumes: Option<BTreeMap<PathBuf, serde::de::IgnoredAny>>,
+    env: Option<Vec<String>>,
 }
 
 impl Places {
@@ -72,6 +73,11 @@ impl Places {
         let read = serde_json::from_reader(BufReader::new(file).take(JSON_BYTES_MAX));
         read.map(|it: Config| it.config.unwrap_or_default())
             .map_err(|it| unreadable(it.to_string()))
+    }
+
+    /// Returns whether an `ENV` has this name.
+    pub fn sets(&self, variable: &str) -> bool {
+        self.env.iter().flatten().any(|entry| entry.split('=').next() == Some(variable))
     }
 
     /// Returns the full path of each `VOLUME`.

@@ -57,7 +57,12 @@ pub(super) async fn inspect(engine: Engine, wanted: &[String]) -> Result<Vec<Pre
     // The answer to a name that is missing looks like any other failure.
     let (all, mut present) = (names(engine).await?, Vec::new());
     for name in wanted.iter().filter(|name| all.contains(name)) {
-        present.push(Present::named(engine, name).await?);
+        match Present::named(engine, name).await {
+            Ok(container) => present.push(container),
+            // Its unit removes a container that has crashed, and starts the next one, at any moment.
+            Err(_) if !names(engine).await?.contains(name) => {}
+            Err(_) => present.push(Present::named(engine, name).await?),
+        }
     }
     Ok(present)
 }

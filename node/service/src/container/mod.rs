@@ -8,6 +8,7 @@
 //! * `engines`: keeps the images of the engines in step with the [store](baton_files::image)
 
 mod engines;
+pub(crate) mod gateway;
 mod handover;
 mod inspection;
 mod layer;

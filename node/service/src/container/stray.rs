@@ -7,7 +7,7 @@ use baton_protocol::fleet::settings::definition::{GroupKind, Layout};
 use baton_protocol::slot::Slot;
 use serde::{Deserialize, Serialize};
 
-use super::inspection::{Change, Present, names};
+use super::inspection::{Change, Present, inspect, names};
 use super::layer::{Layer, files_below, root_of};
 use super::rescue::UNSAVED;
 use super::volumes;
@@ -27,7 +27,7 @@ pub struct StrayDatabase {
     pub is_in_persist: bool,
     /// Whether the container is that of the service. A new volume takes no files from a worker.
     pub is_of_service: bool,
-    /// Its directory as `persist` would name it; `None` if a volume there would hide files of the image.
+    /// Directory of the database as `persist` would name it; `None` if a volume there would hide files of the image.
     directory: Option<String>,
 }
 
@@ -80,7 +80,10 @@ impl Containers {
     ) -> Result<Vec<StrayDatabase>, String> {
         let mut all = Vec::new();
         for (name, is_of_service) in &self.in_use {
-            let container = Present::named(self.engine, name).await?;
+            let Some(container) = inspect(self.engine, std::slice::from_ref(name)).await?.pop()
+            else {
+                continue;
+            };
             let Some(layer) = Layer::of(self.engine, &container).await? else { continue };
             let mut paths =
                 blocking(move || layer.databases().map_err(|error| error.to_string())).await?;

@@ -9,6 +9,7 @@ use super::Service;
 use crate::leaving::Leaving;
 use crate::memory;
 use crate::offer::{record_start, started_with};
+use crate::proxies::VARIABLE;
 use crate::settings::{SETTINGS_FILE, Settings};
 use crate::supervisor::Supervisor;
 
@@ -41,7 +42,15 @@ impl<S: Supervisor> Service<S> {
         // A busy systemd may not have answered at the start.
         let Some(before) = self.started_with.clone() else { return self.record_settings().await };
         let Some(settings) = self.present_settings().await else { return };
-        let changed = settings.changed_since(&before);
+        let mut changed = settings.changed_since(&before);
+        if let Some(running) = &self.running
+            && self.setup.launcher.lacks_proxy(&self.setup.dir, running).await
+        {
+            changed = Some(
+                changed
+                    .map_or_else(|| VARIABLE.to_owned(), |others| format!("{VARIABLE}, {others}")),
+            );
+        }
         if changed != self.changed {
             self.changed.clone_from(&changed);
             self.tell(ServiceEvent::Outdated(changed)).await;

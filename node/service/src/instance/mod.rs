@@ -164,6 +164,7 @@ async fn run<S: Supervisor>(
     counts.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut comparisons = interval(COMPARE_EVERY);
     comparisons.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut offers = service.setup.launcher.offer.changes();
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return service.shut_down().await,
@@ -177,6 +178,7 @@ async fn run<S: Supervisor>(
                 service.probe_at = Instant::now() + service.ask();
             }
             _ = counts.tick(), if service.arrivals.is_some() => service.count().await,
+            Ok(()) = offers.changed() => service.compare_settings().await,
             _ = comparisons.tick() => { service.compare_settings().await; service.check_overrides().await; service.check_memory().await; service.check_leaving().await; }
         }
     }
@@ -397,6 +399,8 @@ impl<S: Supervisor> Service<S> {
         self.setup.hooks.run(Hook::BeforeStart, Some(&launch)).await?;
         self.setup.launcher.note_surprises(&launch).await;
         self.setup.launcher.provide_volumes(&launch, User::Service).await?;
+        self.setup.launcher.record_proxies(&self.setup.dir, &launch).await?;
+        let proxies = self.setup.launcher.proxies_variable(&self.setup.dir, &launch);
         let link = self.setup.launcher.link();
         self.date_files(&launch).await;
         self.with_store(move |store| store.set_current(&link, release)).await?;
@@ -407,7 +411,7 @@ impl<S: Supervisor> Service<S> {
             group: self.setup.group.clone(),
             tree: launch.tree.clone(),
             command: launch.spec.run.command.clone(),
-            env: launch.spec.run.env.clone(),
+            env: proxies.into_iter().chain(launch.spec.run.env.clone()).collect(),
         };
         let Launcher { config, slot, .. } = &self.setup.launcher;
         let other_slot = config.second.map(|_| config.unit_of(slot.other()).name);

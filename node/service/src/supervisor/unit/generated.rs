@@ -168,8 +168,10 @@ impl UnitSupervisor {
             ("BATON_VERSION", version),
             ("BATON_GROUP", self.launcher.group.as_str()),
         ];
+        let proxies = self.launcher.proxies_variable(&self.dir, launch);
         let all = ours
             .into_iter()
+            .chain(proxies.iter().map(|(name, value)| (name.as_str(), value.as_str())))
             .chain(run.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         let text = match launch.container {
             Some(_) => container::variables(all),

@@ -1,0 +1,74 @@
+//! Gateways of a container's network. To the container, connections from the server's loopback come from there.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::timeout;
+
+use baton_files::engine::Engine;
+use baton_host::config::ContainerConfig;
+
+/// Time limit for the answer of the engine.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Asks the engine for the gateways.
+pub(crate) async fn gateways(config: &ContainerConfig) -> Result<Vec<IpAddr>, String> {
+    let engine = config.engine;
+    let network = match (config.network.as_deref(), engine) {
+        (None | Some("bridge" | "default"), Engine::Docker) => "bridge",
+        (None | Some("bridge" | "default"), Engine::Podman) => "podman",
+        (Some(own), _) => own,
+    };
+    let answer = timeout(ANSWER_TIMEOUT, engine.ask(&["network", "inspect", network])).await;
+    let answer = answer.map_err(|_| format!("{engine} does not answer"))??;
+    Ok(find(
+        &serde_json::from_str(&answer)
+            .map_err(|error| format!("{engine} network inspect: {error}"))?,
+    ))
+}
+
+/// Returns the gateway of each subnet. The engines, and the versions of podman, nest these in different ways.
+fn find(value: &Value) -> Vec<IpAddr> {
+    let text = |names: [&str; 2]| names.iter().find_map(|name| value.get(name)?.as_str());
+    match (value, text(["subnet", "Subnet"])) {
+        (_, Some(subnet)) => {
+            // Until its first restart, Docker does not name the gateway of its default network.
+            let first = || {
+                Some(
+                    Ipv4Addr::from_bits(
+                        subnet.split('/').next()?.parse::<Ipv4Addr>().ok()?.to_bits() | 1,
+                    )
+                    .into(),
+                )
+            };
+            Vec::from_iter(
+                text(["gateway", "Gateway"])
+                    .and_then(|gateway| gateway.parse().ok())
+                    .or_else(first),
+            )
+        }
+        (Value::Array(items), _) => items.iter().flat_map(find).collect(),
+        (Value::Object(fields), _) => fields.values().flat_map(find).collect(),
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_engine_names_its_gateway_in_its_own_way() {
+        let range = json!({"subnet": "10.88.0.0/16", "gateway": "10.88.0.9"});
+        for (answer, gateway) in [
+            (json!([{"IPAM": {"Config": [{"Subnet": "172.17.0.0/16"}]}}]), [172, 17, 0, 1]),
+            (json!([{"subnets": [range]}]), [10, 88, 0, 9]),
+            (json!([{"plugins": [{"ipam": {"ranges": [[range]]}}]}]), [10, 88, 0, 9]),
+        ] {
+            assert_eq!(find(&answer), [IpAddr::from(gateway)]);
+        }
+    }
+}
