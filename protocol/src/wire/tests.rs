@@ -170,7 +170,7 @@ fn gates() -> Vec<(&'static str, Message)> {
 fn leaders() -> Vec<(&'static str, Message)> {
     let (bytes, by_node) = (vec![1, 2], Signature(vec![3]));
     let signed = SignedCommand { bytes, by_node, by_operator: None };
-    let batch = SignedBatch { by: NodeId([1; 32]), bytes: vec![6], signature: Signature(vec![7]) };
+    let batch = SignedBatch { by: NodeId([1; 32]), bytes: vec![1], signature: Signature(vec![7]) };
     let takeover = SignedTakeover { bytes: vec![4], by_root: Signature(vec![5]) };
     let credential = codec::decode(&[Level::LOWEST.version(), 1, 8, 1, 9]).unwrap();
     let signature = ReleaseSignature { credential, by_publisher: Signature(vec![3]) };

@@ -415,6 +415,10 @@ impl<S: Supervisor> Service<S> {
         };
         let Launcher { config, slot, .. } = &self.setup.launcher;
         let other_slot = config.second.map(|_| config.unit_of(slot.other()).name);
+        if boot::is_held_back(&config.unit_of(*slot).name) {
+            // With this file and without the mark, the next daemon would think that a person has stopped the unit.
+            let _ = std::fs::remove_file(self.settings_file());
+        }
         boot::release(&self.setup.group, other_slot.as_deref());
         self.setup.launcher.delete_stale_socket(&launch).await;
         let started = self.supervisor.start(&start, audience).await;

@@ -29,8 +29,9 @@ struct Row {
 /// Options of `group create` that are settings. `env` stands for the variables.
 const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-port"];
 
-/// Options that have no effect on a service. The tests of the preparation, `domains` and `cloud` have them.
-const OTHERS: [&str; 12] = [
+/// Options that have no effect on a service. The tests of the preparation, `containers`, `domains` and `cloud` have them.
+const OTHERS: [&str; 13] = [
+    "--disposable",
     "--domain",
     "--certificate",
     "--behind",

@@ -102,7 +102,11 @@ fn a_command_that_asks_changes_nothing_before_the_answer() {
         assert_eq!(typed(&lab, members, 0), before);
         assert_eq!(lab["web3"].output("ls -A /usr/bin /etc /var/lib | grep baton || true"), "");
     }
-    let said = typed(&lab, "yes | script -qec 'baton server replace web2 dev@web3' /dev/null", 0);
+    let said = typed(
+        &lab,
+        "yes | head -n 2 | script -qec 'baton server replace web2 dev@web3' /dev/null",
+        0,
+    );
     assert_eq!(said.matches("Make these changes?").count(), 1, "{said}");
     assert!(said.contains("web3 has replaced the old web2"), "{said}");
 }
