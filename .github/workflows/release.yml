@@ -1,4 +1,4 @@
-# Runs the tests for each push and pull request. For a tag such as v0.4.0, also publishes the files of ./package and the manual.
+# Runs the tests for each push and pull request. For a tag such as v0.4.0, runs all shards, and then publishes the files of ./package and the manual.
 name: Test and release
 on:
   push:
@@ -30,6 +30,31 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: .ci/run
 
+  shards:
+    name: Shard ${{ matrix.shard }}
+    if: github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --cgroupns=host --init
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+          fetch-depth: 0 # the tests of upgrades build the last released commit
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add clippy rustfmt
+      - run: ./check shard "$SHARD"
+        env:
+          SHARD: ${{ matrix.shard }}
+          BATON_SKIPS_NOTHING: "1"
+          CARGO_INCREMENTAL: "0"
+
   test-macos:
     name: Test on macOS
     runs-on: macos-15
@@ -45,7 +70,7 @@ jobs:
   release:
     name: Release
     if: github.ref_type == 'tag'
-    needs: [test, test-macos]
+    needs: [test, test-macos, shards]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     permissions:

@@ -41,8 +41,9 @@ impl Client {
         per_second: u32,
         request: impl Fn(SocketAddr, u64) -> Request + Send + Sync + 'static,
     ) -> Self {
-        crate::alone::assert_alone();
-        Self(Load::start(per_second, move |number| Ok(request(front, number))))
+        Self(crate::priority::first(|| {
+            Load::start(per_second, move |number| Ok(request(front, number)))
+        }))
     }
 
     /// Returns how many requests have ended so far.

@@ -17,6 +17,7 @@
 //! * [`flood`]: an attacker who opens connections without end
 //! * [`namespace`]: a network namespace that can be muted; [`shaped`]: hosts with links of limited speed
 //! * [`lab`]: Debian servers with systemd and their own addresses
+//! * [`browser`]: Chromium as a user of an application
 //! * [`package`]: the Debian package of the program under test
 //! * [`released`]: data and package of released commits
 //! * [`skip`]: reports tests that cannot run here
@@ -25,9 +26,9 @@
 // All code here serves tests, so errors must fail loudly.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod alone;
 pub mod api;
 pub mod blue_green;
+pub mod browser;
 pub mod canary;
 pub mod client;
 pub mod flood;
@@ -40,6 +41,7 @@ pub mod mischief;
 pub mod namespace;
 pub mod package;
 pub mod ports;
+mod priority;
 pub mod prober;
 pub mod processes;
 pub mod programs;

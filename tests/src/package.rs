@@ -8,13 +8,22 @@ use crate::programs::{baton, run};
 /// Returns the package's file. `BATON_PROGRAMS` names a directory that holds it as `baton.deb`; without that variable, the program packs
 /// itself.
 pub fn debian_package() -> PathBuf {
+    package("baton.deb", "1")
+}
+
+/// Like [`debian_package`], for a larger file that takes less time to install.
+pub fn uncompressed_package() -> PathBuf {
+    package("uncompressed.deb", "0")
+}
+
+fn package(name: &str, compression: &str) -> PathBuf {
     if let Some(programs) = std::env::var_os("BATON_PROGRAMS") {
-        return Path::new(&programs).join("baton.deb");
+        return Path::new(&programs).join(name);
     }
     // Tests that run at the same time must not see half a file.
     let (own, package) =
-        (tempfile::tempdir_in(baton().parent().unwrap()).unwrap(), baton().with_extension("deb"));
-    let options = ["--format", "deb", "--compression", "1"];
+        (tempfile::tempdir_in(baton().parent().unwrap()).unwrap(), baton().with_file_name(name));
+    let options = ["--format", "deb", "--compression", compression];
     let packed = run(Command::new(baton()).arg("package").arg(own.path()).args(options)).code(0);
     std::fs::rename(packed.stdout.trim(), &package).unwrap();
     package

@@ -60,7 +60,7 @@ pub fn share_of(version: &str, users: &mut [User], front: u16) -> f64 {
 
 /// Lets the users visit in turn while an action lasts.
 pub fn visit_during(users: &mut [User], front: u16, action: impl FnOnce() + Send) {
-    crate::alone::assert_alone();
+    crate::priority::raise();
     std::thread::scope(|scope| {
         let (action, begun) = (scope.spawn(action), Instant::now());
         for at in (0..users.len()).cycle() {

@@ -25,6 +25,9 @@ enum Command {
         /// Also build the system for the applications of the guide.
         #[arg(long)]
         applications: bool,
+        /// Also build the systems for the journeys.
+        #[arg(long)]
+        journeys: bool,
     },
     /// Open a shell on a server, or run a command there
     Shell {
@@ -54,9 +57,17 @@ fn main() -> Result<(), String> {
         Command::Up { names, applications: false } => up(kept, System::Usual, &names),
         Command::Up { names, applications: true } => up(kept, System::Applications, &names),
         Command::Shell { name, command } => shell(&kept.ok_or(none)?, &name, &command),
-        Command::Prepare { applications: false } => Lab::prepare(System::Usual),
-        Command::Prepare { applications: true } => {
-            Lab::prepare(System::Usual).and_then(|()| Lab::prepare(System::Applications))
+        Command::Prepare { applications, journeys } => {
+            let systems = [
+                (System::Usual, true),
+                (System::Applications, applications),
+                (System::Bare, journeys),
+                (System::Surroundings, journeys),
+            ];
+            systems
+                .into_iter()
+                .filter(|(_, is_needed)| *is_needed)
+                .try_for_each(|(system, _)| Lab::prepare(system))
         }
         Command::List => {
             list(&kept.ok_or(none)?);

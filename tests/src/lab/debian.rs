@@ -28,6 +28,13 @@ const PACKAGING: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,openssh-
 const BENCHMARKS: &str =
     "systemd,systemd-sysv,dbus,iproute2,procps,curl,haproxy,openssh-server,rsync,ansible,sudo,git";
 
+/// Packages of a server as a provider hands it over.
+const BARE: &str = "systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,openssh-server,sudo";
+
+/// Packages of the machine that is everything else to bare servers.
+const SURROUNDINGS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,openssh-client,curl,git,python3,pebble,\
+                            postgresql,mariadb-server";
+
 /// Software on the servers of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum System {
@@ -39,6 +46,10 @@ pub enum System {
     Packaging,
     /// HAProxy, rsync, and Ansible with its collections.
     Benchmarks,
+    /// Only `ssh` and `sudo`.
+    Bare,
+    /// The tools of a laptop, a certificate authority, PostgreSQL and MariaDB.
+    Surroundings,
 }
 
 /// Releases that `BATON_LAB_DEBIAN` can name: the number, the code name, and packages that only this one needs.
@@ -62,6 +73,8 @@ pub(super) fn root(system: System) -> Result<PathBuf, String> {
     let own = RELEASES.iter().find(|(_, name, _)| *name == codename).map(|(.., own)| *own);
     let (packages, disabled) = match system {
         System::Usual => (format!("{PACKAGES}{}", own.unwrap_or_default()), DISABLED),
+        System::Bare => (BARE.to_owned(), "ssh"),
+        System::Surroundings => (SURROUNDINGS.to_owned(), "postgresql mariadb"),
         System::Packaging => (PACKAGING.to_owned(), "ssh"),
         System::Benchmarks => (BENCHMARKS.to_owned(), "haproxy ssh"),
         System::Applications => {
@@ -105,7 +118,7 @@ fn build(codename: &str, packages: &str, disabled: &str, root: &Path) -> Result<
 }
 
 /// Returns the code name of the servers' release: the one that `BATON_LAB_DEBIAN` names, or else the host's.
-fn codename() -> Result<String, String> {
+pub(super) fn codename() -> Result<String, String> {
     let Ok(wanted) = std::env::var("BATON_LAB_DEBIAN") else { return codename_of_host() };
     let known =
         RELEASES.iter().find(|(number, name, _)| [*number, *name].contains(&wanted.as_str()));
@@ -124,7 +137,7 @@ fn codename_of_host() -> Result<String, String> {
 
 /// Returns the host's own sources of Debian packages, one per line, without those of other vendors. Another release than
 /// the host's comes from the same mirror, without its updates.
-fn sources(codename: &str) -> Result<String, String> {
+pub(super) fn sources(codename: &str) -> Result<String, String> {
     let host = codename_of_host()?;
     // Only downloaded lists name the vendor of a source. If apt cannot download them, older ones may exist.
     let _ = Command::new("apt-get").args(["update", "-qq"]).output();

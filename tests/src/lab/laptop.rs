@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::{Lab, Server};
+use crate::package::uncompressed_package;
 use crate::programs::{Ended, run};
 
 /// Name of the laptop in a lab, and in the guide.
@@ -23,6 +24,18 @@ impl Lab {
         self.servers().iter().filter(|it| it.name != LAPTOP).for_each(|it| self.let_laptop_in(it));
         laptop.put_file("/etc/ssh/ssh_config.d/lab.conf", "KexAlgorithms curve25519-sha256\n");
         laptop
+    }
+
+    /// Like [`Lab::set_up_laptop`], and these servers have the package already. For `baton init` to install it takes more of a processor
+    /// than the subject of most tests.
+    #[track_caller]
+    pub fn set_up_laptop_and(&self, servers: &[&str]) -> &Server {
+        let package = uncompressed_package();
+        for server in servers.iter().map(|name| &self[*name]) {
+            server.install_package(&package);
+            server.output("rm *.deb");
+        }
+        self.set_up_laptop(&package)
     }
 
     /// Gives a machine the login for the laptop's user, who then knows its host key.

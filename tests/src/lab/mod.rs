@@ -12,14 +12,17 @@
 //! own. Its disk is an overlay in memory over one Debian system that all labs share. Only root can start a
 //! lab. `cargo run --bin lab` does so for manual use.
 
+mod apt;
 pub mod authority;
 mod debian;
+mod downloads;
 mod engine;
 pub mod laptop;
 mod mirror;
 mod network;
 mod server;
 mod slot;
+mod wheels;
 
 use std::io::Write as _;
 use std::ops::Index;
@@ -118,6 +121,11 @@ impl Lab {
         self.write_hosts();
         self.servers[old..].iter().for_each(Server::launch);
         self.servers[old..].iter().try_for_each(Server::wait_for_boot)
+    }
+
+    /// Lets the servers that are added from now on have this software.
+    pub fn switch_to(&mut self, system: System) -> Result<(), String> {
+        debian::root(system).map(|root| self.debian = root)
     }
 
     fn write_hosts(&self) {

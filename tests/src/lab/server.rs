@@ -21,6 +21,20 @@ const BOOT_WITHIN: Duration = Duration::from_secs(90);
 /// Limit for a shutdown. systemd itself kills services that do not stop within 90 s.
 const SHUTDOWN_WITHIN: Duration = Duration::from_secs(150);
 
+/// Generators of systemd for disks, consoles and the kernel's command line. They would run at each reload, and find nothing.
+const IDLE_GENERATORS: [&str; 10] = [
+    "cryptsetup",
+    "debug",
+    "getty",
+    "gpt-auto",
+    "hibernate-resume",
+    "integritysetup",
+    "rc-local",
+    "run",
+    "system-update",
+    "veritysetup",
+];
+
 /// Debian system with systemd and its own address.
 #[derive(Debug)]
 pub struct Server {
@@ -73,6 +87,11 @@ impl Server {
         let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap().replace('-', "");
         self.put_file("/etc/machine-id", id);
         self.put_file("/etc/hostname", format!("{}\n", self.name));
+        for name in IDLE_GENERATORS {
+            let mask =
+                self.prepare(&format!("/etc/systemd/system-generators/systemd-{name}-generator"));
+            std::os::unix::fs::symlink("/dev/null", mask).map_err(|error| error.to_string())?;
+        }
         Ok(())
     }
 
@@ -272,7 +291,23 @@ impl Server {
     pub fn install_package(&self, file: &Path) {
         let path = format!("/root/{}", file.file_name().unwrap().to_str().unwrap());
         self.copy_file(file, &path);
-        self.shell(&format!("DEBIAN_FRONTEND=noninteractive apt-get install --yes {path}")).code(0);
+        self.shell(&format!("DEBIAN_FRONTEND=noninteractive dpkg --install {path}")).code(0);
+    }
+
+    /// Copies the files of a directory of this host, for all users to read.
+    #[track_caller]
+    pub fn copy_files(&self, source: &Path, directory: &str) {
+        for entry in
+            std::fs::read_dir(source).unwrap().flatten().filter(|entry| entry.path().is_file())
+        {
+            self.copy_file(&entry.path(), &format!("{directory}/{}", entry.file_name().display()));
+        }
+        self.output(&format!("chmod -R a+rX {directory}"));
+    }
+
+    /// Returns the file of the server's network namespace, in which a program of this host can run.
+    pub fn network_namespace(&self) -> PathBuf {
+        Path::new("/run/netns").join(self.full_name())
     }
 
     /// Path on this host of a file of the server, in a directory that exists.

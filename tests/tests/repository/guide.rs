@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use baton_tests::guide::OUTPUT;
 
 use crate::files;
-use crate::parts::{parts, text};
+use crate::subjects::{subjects, text};
 
 /// Command on a page.
 struct Shown {
@@ -128,11 +128,11 @@ fn shown_output_may_differ_only_in_numbers_ids_spacing_and_omissions() {
 
 #[test]
 fn each_command_of_the_guide_belongs_to_a_part() {
-    let parts = BTreeSet::from_iter(parts().into_iter().map(|(name, _)| name));
+    let parts = BTreeSet::from_iter(subjects().into_iter().map(|subject| subject.name));
     for Shown { place, line, part, .. } in commands() {
         assert!(
             part.is_some_and(|it| parts.contains(&it)),
-            "{place}: {line}: name its part in tests/guide-owners"
+            "{place}: {line}: name its subject in tests/guide-owners"
         );
     }
 }
@@ -141,10 +141,12 @@ fn each_command_of_the_guide_belongs_to_a_part() {
 #[ignore = "./check runs it after the other tests of a part"]
 fn a_test_has_run_each_command_of_the_guide() {
     let variable = |name| std::env::var(name).expect("./check names the part and its record");
-    let (part, record) =
-        (variable("BATON_PART"), std::fs::read_to_string(variable("BATON_FOLLOWED")).unwrap());
+    let (chosen, record) =
+        (variable("BATON_SUBJECTS"), std::fs::read_to_string(variable("BATON_FOLLOWED")).unwrap());
     let record = Vec::from_iter(record.lines());
-    let own = commands().into_iter().filter(|it| it.part.as_ref() == Some(&part));
+    let own = commands()
+        .into_iter()
+        .filter(|it| chosen.split(' ').any(|name| it.part.as_deref() == Some(name)));
     let faults = Vec::from_iter(
         own.filter_map(|it| Some(format!("{}: {}: {}", it.place, it.line, fault(&it, &record)?))),
     );

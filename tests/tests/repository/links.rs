@@ -54,7 +54,7 @@ fn each_link_leads_to_a_file_and_its_heading() {
 fn the_site_has_each_page() {
     let summary = "docs/SUMMARY.md";
     let listed = BTreeSet::from_iter(
-        links(summary, &crate::parts::text(summary)).into_iter().map(|(file, _)| file),
+        links(summary, &crate::subjects::text(summary)).into_iter().map(|(file, _)| file),
     );
     for (path, _) in files(".md").into_iter().filter(|(path, _)| path != summary) {
         assert!(

@@ -8,11 +8,11 @@ mod guide;
 mod imports;
 mod links;
 mod modes;
-mod parts;
 mod reference;
 mod released;
 mod scripts;
 mod spellings;
+mod subjects;
 mod tiers;
 
 use std::path::Path;

@@ -29,3 +29,30 @@ fn each_test_that_the_settings_name_exists() {
     assert!(!names.is_empty());
     assert_eq!(names.into_iter().filter(|name| !exists(name)).collect::<Vec<_>>(), [""; 0]);
 }
+
+#[test]
+fn each_promise_of_the_readme_has_a_test_that_every_change_passes() {
+    let section = |page: &'static str, title: &str| {
+        page.split_once(&format!("\n## {title}\n")).unwrap().1.split("\n## ").next().unwrap()
+    };
+    let table = section(include_str!("../../../docs/testing.md"), "The promises of the README");
+    let rows = Vec::from_iter(
+        table.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | `")),
+    );
+    for title in ["How it works", "What it deploys"] {
+        for bullet in section(include_str!("../../../README.md"), title)
+            .lines()
+            .filter_map(|line| line.strip_prefix("- "))
+        {
+            assert!(
+                rows.iter()
+                    .any(|(promise, _)| bullet.trim_start_matches(['*', '[']).starts_with(promise)),
+                "docs/testing.md names no test for: {bullet}"
+            );
+        }
+    }
+    let tier = SETTINGS.split_once("[profile.check]").unwrap().1.split("\n[").next().unwrap();
+    for test in rows.iter().flat_map(|(_, tests)| tests.split('`').step_by(2)) {
+        assert!(tier.contains(&format!("test({test}")), "./check does not run {test}");
+    }
+}

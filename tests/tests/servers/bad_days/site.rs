@@ -2,7 +2,6 @@
 
 use baton_tests::client::Client;
 use baton_tests::lab::{Lab, Server};
-use baton_tests::package::debian_package;
 
 const RELEASE: &str = r#"
 service = "shop"
@@ -57,7 +56,7 @@ impl Site {
     /// Creates the group with these options. It has no release yet, and no site of nginx leads to it.
     pub fn empty(front: Front, options: &str) -> Option<Self> {
         let site = Self(Lab::start(["laptop", "web1", "web2", "lb1"])?);
-        site.0.set_up_laptop(&debian_package());
+        site.0.set_up_laptop_and(&["web1", "web2", "lb1"]);
         site.0["lb1"].output(match front {
             Front::Nginx => "systemctl start nginx",
             Front::HaProxy => "systemctl start haproxy",

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
-use baton_tests::package::debian_package;
 
 use crate::groups::typed;
 
@@ -49,7 +48,7 @@ setInterval(() => { fs.writeFileSync("/tmp/counts.new", JSON.stringify(counts));
 /// Starts these servers in a mesh, `cloud`, the `further` machines, and a laptop with the project.
 fn start(servers: &[&str], further: &[&str]) -> Option<Lab> {
     let lab = Lab::start([LAPTOP, "cloud"].iter().chain(servers).chain(further).copied())?;
-    let laptop = lab.set_up_laptop(&debian_package());
+    let laptop = lab.set_up_laptop_and(servers);
     laptop.put_in_project("baton.toml", RELEASE);
     laptop.put_in_project("shop.js", SHOP);
     typed(&lab, &format!("baton init acme --with dev@{}", servers.join(",dev@")), 0);

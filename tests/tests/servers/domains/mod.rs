@@ -9,7 +9,6 @@ use baton_tests::guide::command;
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
-use baton_tests::package::debian_package;
 
 use crate::groups::typed;
 
@@ -41,7 +40,7 @@ server.listen(process.argv[2]);
 /// Starts `web1`, `web2`, these witnesses and a laptop with the project, whose authority gives certificates for so many seconds.
 fn start(witnesses: &[&str], seconds: u32) -> Option<Lab> {
     let lab = Lab::start([LAPTOP, "web1", "web2"].iter().chain(witnesses).copied())?;
-    let laptop = lab.set_up_laptop(&debian_package());
+    let laptop = lab.set_up_laptop_and(&[&["web1", "web2"], witnesses].concat());
     lab.start_authority(seconds);
     laptop.put_in_project("baton.toml", RELEASE);
     laptop.put_in_project("shop.js", SHOP);

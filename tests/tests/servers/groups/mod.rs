@@ -6,10 +6,10 @@ mod growth;
 mod kinds;
 mod like;
 mod prepared;
+mod proxies;
 mod second_tries;
 
 use baton_tests::lab::{Lab, Server, System};
-use baton_tests::package::debian_package;
 
 const GROUPS: &str = include_str!("../../../../docs/reference/groups.md");
 const ENV: &str = include_str!("../../../../docs/reference/env.md");
@@ -61,7 +61,7 @@ fn say(server: &Server, line: &str, code: i32) -> String {
 pub(crate) fn from_laptop(system: System, more: &[&str]) -> Option<Lab> {
     let lab =
         Lab::start_with(system, ["laptop", "web1", "web2", "lb1"].iter().chain(more).copied())?;
-    lab.set_up_laptop(&debian_package());
+    lab.set_up_laptop_and(&["web1", "web2", "lb1"]);
     lab["lb1"].output("systemctl start nginx");
     typed(&lab, "baton init acme --with dev@web1,dev@web2 --witness dev@lb1 >~/init.log", 0);
     Some(lab)

@@ -9,7 +9,6 @@ mod team;
 
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::lab::{Lab, Server};
-use baton_tests::package::debian_package;
 
 const GUIDE: &str = include_str!("../../../../docs/guide/laptop.md");
 
@@ -40,9 +39,8 @@ def app(request, answer):
 
 /// Starts these machines and a laptop with the project, and founds a mesh of `web1`, `web2` and `lb1` from it.
 fn start(more: &[&'static str]) -> Option<Lab> {
-    let package = debian_package();
     let lab = Lab::start(["web1", "web2", "lb1", LAPTOP].into_iter().chain(more.iter().copied()))?;
-    let laptop = lab.set_up_laptop(&package);
+    let laptop = lab.set_up_laptop_and(&["web1", "web2", "lb1"]);
     for (path, text) in
         [("baton.toml", RELEASE), ("shop.py", SHOP), ("VERSION", "v1"), (".env", "KEY=s3cr3t")]
     {

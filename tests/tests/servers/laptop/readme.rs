@@ -1,12 +1,9 @@
 //! The README, word for word, with a project of Django.
 
-use std::process::Command;
-
 use baton_tests::guide::{Step, exact_steps, steps};
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::package::debian_package;
-use baton_tests::programs::run;
 
 use super::{assert_has, say};
 
@@ -31,12 +28,25 @@ printf 'SECRET_KEY=not-for-real\nGREETING="hello there"\n' | tee .env >.env.prod
 echo .env >.gitignore
 git init -q && git config user.name ann && git config user.email ann@shop.example && git add manage.py shop .gitignore && git commit -qm first"#;
 
-fn urls(answer: &str) -> String {
+/// Returns the routes, with the expressions that `/` and `/cart` answer.
+fn urls(front: &str, cart: &str) -> String {
     format!(
-        "import os\nfrom django.contrib import admin\nfrom django.http import HttpResponse\nfrom django.urls import path\nfrom django.views.decorators.csrf import csrf_exempt\n\
-         urlpatterns = [\n    path('admin/', admin.site.urls),\n    path('upload', csrf_exempt(lambda request: HttpResponse(request.FILES['photo'].size))),\n    path('', csrf_exempt(lambda request: HttpResponse({answer}))),\n]\n"
+        "import os\nfrom django.contrib import admin\nfrom django.http import HttpResponse\nfrom django.urls import path\n\
+         urlpatterns = [\n    path('admin/', admin.site.urls),\n    path('upload', lambda request: HttpResponse(request.FILES['photo'].size)),\n    \
+         path('cart', lambda request: HttpResponse({cart})),\n    path('', lambda request: HttpResponse({front})),\n]\n"
     )
 }
+
+const GREETING: &str = "os.environ['GREETING']";
+const FAILURE: &str = "os.environ['STRIPE_KEY']";
+
+/// Sends a form as a browser does. Django accepts its `Origin` only if it knows that the request came by HTTPS.
+const UPLOAD: &str = "token=$(curl -sfc - -o /dev/null https://shop.example/admin/login/ | awk '/csrftoken/ { print $7 }')
+    head -c 20000000 /dev/urandom | curl -sSf -b csrftoken=$token -F csrfmiddlewaretoken=$token -F photo=@- -H 'Origin: https://shop.example' https://shop.example/upload";
+
+/// Visitors of `/cart`, who write the status of each answer into a file.
+const VISITORS: &str = r"systemd-run --unit=visitors -p RuntimeMaxSec=600 -p StandardOutput=append:/tmp/statuses \
+    sh -c 'while sleep 0.5; do curl -sI --cacert /srv/pebble/root.pem https://shop.example/cart?[1-8] | grep ^HTTP; done'";
 
 /// Python with which the project runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,19 +60,12 @@ pub(crate) enum Python {
 /// Writes the project, and gives `web1` its packages.
 pub(crate) fn put_django(lab: &Lab) {
     let laptop = &lab[LAPTOP];
-    // The servers of a lab reach no index of packages. Debian 11 has the oldest Python.
-    let wheels = tempfile::tempdir().unwrap();
-    let download = format!(
-        "python3 -m venv venv && venv/bin/pip download -q --python-version 3.9 --only-binary :all: -d wheels typing_extensions {} && tar -cf all.tar wheels",
-        REQUIREMENTS.replace('\n', " ")
-    );
-    run(Command::new("sh").args(["-c", &download]).current_dir(&wheels)).code(0);
-    lab["web1"].copy_file(&wheels.path().join("all.tar"), "/srv/all.tar");
-    lab["web1"].output(r"tar -C /srv -xf /srv/all.tar && chmod -R a+rX /srv/wheels && printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' >/etc/pip.conf");
+    // Debian 11 has the oldest Python.
+    lab["web1"].put_wheels("3.9", &format!("{REQUIREMENTS}typing_extensions"));
     laptop.put_file("/tmp/settings", SETTINGS);
     say(laptop, PROJECT, 0);
     laptop.put_in_project("requirements.txt", REQUIREMENTS);
-    laptop.put_in_project("shop/urls.py", &urls("os.environ['GREETING']"));
+    laptop.put_in_project("shop/urls.py", &urls(GREETING, GREETING));
 }
 
 /// Follows the section "Set it up".
@@ -95,12 +98,7 @@ pub(crate) fn set_up(lab: &Lab, python: Python) {
     );
     assert!(!said.contains("node.toml") && !said.contains("warning"), "{said}");
     laptop.wait_for("curl -sfL shop.example | grep -x 'hello there' && curl -sf https://shop.example/static/admin/css/base.css");
-    assert_eq!(
-        laptop.output(
-            "head -c 20000000 /dev/urandom | curl -sSf -F photo=@- https://shop.example/upload"
-        ),
-        "20000000"
-    );
+    assert_eq!(laptop.output(UPLOAD), "20000000");
     laptop.output("! test -e /var/lib/baton/mesh");
     assert_has(&say(laptop, "baton audit", 0), &["dev"]);
 }
@@ -129,12 +127,23 @@ fn five_commands_deploy_a_django_project_and_a_bad_release_goes_back() {
     let laptop = lab.set_up_laptop(&debian_package());
     set_up(&lab, Python::OfServers);
     let [deploy, roll_back, add, logs] = exact_steps(README, "Every day");
-    // Visitors, whose requests only baton counts.
-    laptop.output("systemd-run --unit=visitors -p RuntimeMaxSec=300 -p StandardOutput=null sh -c 'while sleep 0.1; do curl -s --cacert /srv/pebble/root.pem https://shop.example/?[1-4]; done'");
-    laptop.put_in_project("shop/urls.py", &urls("os.environ['STRIPE_KEY']"));
-    assert_has(&deploy.run(&lab).code(3).stdout, &["requests", "rolled back"]);
+    laptop.output(VISITORS);
+    let statuses = || laptop.output("cut -d ' ' -f 2 /tmp/statuses | sort -u | xargs");
+
+    // The visit stops this release before it gets any user.
+    laptop.put_in_project("shop/urls.py", &urls(FAILURE, FAILURE));
+    assert_has(&deploy.run(&lab).code(3).stdout, &["/ answers 500", "rolled back"]);
+    assert_eq!(statuses(), "200");
+
+    // Only the error guard can stop this one.
+    laptop.put_in_project("shop/urls.py", &urls(GREETING, FAILURE));
+    assert_has(
+        &deploy.run_within(&lab, "{} --version no-cart").code(3).stdout,
+        &["no-cart has failed ", "--no-error-guard", "rolled back"],
+    );
+    assert_eq!(statuses(), "200 500");
     laptop.output("systemctl stop visitors");
-    laptop.put_in_project("shop/urls.py", &urls("'second'"));
+    laptop.put_in_project("shop/urls.py", &urls("'second'", GREETING));
     say(laptop, "baton group set web --min-healthy 1s", 0);
     deploy.follow(&lab, 0);
     assert_eq!(laptop.output("curl -sf https://shop.example https://shop.example"), "secondsecond");

@@ -1,0 +1,62 @@
+//! Chromium as a user of an application in a lab. `tests/browser/journey.js` drives it.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Command, Stdio};
+
+use serde::Serialize;
+use serde_json::json;
+
+use crate::lab::Server;
+use crate::programs::installed;
+
+/// Action of a user. Elements are named by CSS selectors.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub enum Action {
+    /// Opens a path.
+    Open(&'static str),
+    /// Types a text into a field.
+    Fill(&'static str, &'static str),
+    /// Chooses the file `cat.txt`, of 1.8 MB, in a field.
+    Attach(&'static str),
+    /// Clicks an element, and waits for the next page.
+    Click(&'static str),
+    /// Asserts that the page shows a text.
+    See(&'static str),
+    /// Asserts that a link leads to the contents of that file.
+    Download(&'static str),
+}
+
+/// Browser that repeats some actions. It ends by itself once this is dropped.
+pub struct Browser(Child);
+
+impl Browser {
+    /// Visits `domain` at `balancer`, from `machine`. Returns after the actions of `first` and one `round`; `None` skips the test.
+    #[track_caller]
+    pub fn start(
+        machine: &Server,
+        (domain, balancer): (&str, &Server),
+        first: &[Action],
+        round: &[Action],
+    ) -> Option<Self> {
+        let (chromium, _) = installed("chromium").zip(installed("npm"))?;
+        crate::priority::raise();
+        let plan =
+            json!({"domain": domain, "address": balancer.address, "first": first, "round": round});
+        let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/browser/run"));
+        command
+            .args(["journey", &plan.to_string()])
+            .env("CHROMIUM", chromium)
+            .env("BATON_NETNS", machine.network_namespace());
+        let mut browser =
+            Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+        let first_round = BufReader::new(browser.0.stdout.as_mut().unwrap()).lines().next();
+        assert!(first_round.is_some(), "the application does not work in a browser");
+        Some(browser)
+    }
+
+    /// Ends after one more round. Asserts that each action has worked, without a failed request or an error in the console.
+    #[track_caller]
+    pub fn finish(mut self) {
+        assert!(self.0.wait().unwrap().success(), "the browser has met a failure");
+    }
+}

@@ -1,0 +1,51 @@
+//! Mirror of Debian inside a lab, with the packages that a test needs. This host fetches them once, from its own sources.
+
+use std::process::Command;
+
+use super::debian::{self, System};
+use super::downloads::cached;
+use super::{Lab, Server};
+use crate::programs::run;
+
+/// Fetches what a bare server would for each argument, and writes the index. `$0` is the root of such a server.
+const FETCH: &str = r#"mkdir -p lists/partial
+printf %s "$SOURCES" >lists.list
+apt="apt-get -qqy -o Dir::State::status=$0/var/lib/dpkg/status -o Dir::State=$PWD -o Dir::Cache=$PWD -o Dir::Cache::archives=$PWD
+  -o Dir::Etc::sourcelist=$PWD/lists.list -o Dir::Etc::sourceparts=- -o APT::Sandbox::User=root -o Debug::NoLocking=1"
+$apt update
+for packages; do $apt install --download-only --install-recommends $packages; done
+rm -rf lists* partial lock *.bin
+dpkg-scanpackages . >Packages"#;
+
+impl Lab {
+    /// Lets `host` serve a mirror, which becomes the only source of all machines. Each of `installations` has the arguments of one
+    /// `apt-get install` that will work.
+    #[track_caller]
+    pub fn start_apt_mirror(&self, host: &Server, installations: &[&str]) {
+        let bare = debian::root(System::Bare).unwrap();
+        // A system that was built anew may need newer packages.
+        let built_at = bare.metadata().unwrap().modified().unwrap();
+        let files = cached("apt", (&bare, built_at, installations), |directory| {
+            let sources = debian::sources(&debian::codename().unwrap()).unwrap();
+            run(Command::new("sh")
+                .args(["-ec", FETCH])
+                .arg(&bare)
+                .args(installations)
+                .env("SOURCES", sources)
+                .current_dir(directory))
+            .code(0);
+        });
+        host.copy_files(&files, "/srv/debian");
+        host.output(
+            "systemd-run --unit=mirror python3 -m http.server --directory /srv/debian 3142",
+        );
+        host.wait_for("curl -sfI localhost:3142/Packages");
+        for server in self.servers() {
+            server.output("rm -f /etc/apt/sources.list.d/*");
+            server.put_file(
+                "/etc/apt/sources.list",
+                format!("deb [trusted=yes] http://{}:3142/ ./\n", host.name),
+            );
+        }
+    }
+}

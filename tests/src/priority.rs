@@ -1,0 +1,22 @@
+//! Priority of tests that count failed requests. Their services and clients must not wait for another test's build.
+
+/// Weight of such a test among the others, which have 1024.
+const WEIGHT: &str = "4096";
+
+/// Gives the calling test a larger share of the processors from now on, if `tests/fair-share` has put it into a control group.
+pub(crate) fn raise() {
+    if let Some(file) = std::env::var_os("BATON_CPU_SHARES") {
+        std::fs::write(file, WEIGHT).unwrap();
+    }
+}
+
+/// Calls `start` on a thread that comes before the programs of its test. The threads that it starts do so, too.
+pub(crate) fn first<T: Send>(start: impl FnOnce() -> T + Send) -> T {
+    raise();
+    let preferred = || {
+        // Only root may do that.
+        let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), -10);
+        start()
+    };
+    std::thread::scope(|scope| scope.spawn(preferred).join().unwrap())
+}

@@ -1,0 +1,90 @@
+//! The subjects of `./check`: each test has exactly one, and a release waits for all their shards.
+
+use std::collections::BTreeSet;
+
+use crate::files;
+
+const PROGRAMS: [&str; 4] = ["tests/tests/", "tests/broken/tests/", "node/tests/", "netsim/tests/"];
+
+pub fn text(path: &str) -> String {
+    std::fs::read_to_string(format!("{}/{path}", crate::ROOT)).unwrap()
+}
+
+/// Line of `tests/subjects`.
+pub struct Subject {
+    pub name: String,
+    shard: u8,
+    /// Each program with a beginning of the names of its tests.
+    tests: Vec<(String, String)>,
+}
+
+pub fn subjects() -> Vec<Subject> {
+    let subject = |line: &str| {
+        let mut words = line.split_whitespace();
+        let (name, shard) =
+            (words.next().unwrap().to_owned(), words.next().unwrap().parse().unwrap());
+        let tests = words.flat_map(|word| {
+            let (program, beginnings) = word.split_once('/').expect(word);
+            beginnings.split('|').map(|beginning| (program.to_owned(), beginning.to_owned()))
+        });
+        Subject { name, shard, tests: tests.collect() }
+    };
+    text("tests/subjects")
+        .lines()
+        .filter(|line| line.starts_with(char::is_alphabetic))
+        .map(subject)
+        .collect()
+}
+
+/// Returns the program and the name of each test that is no unit test.
+fn tests() -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for (path, source) in files(".rs") {
+        let Some(path) = PROGRAMS.iter().find_map(|it| path.strip_prefix(it)) else { continue };
+        let mut modules =
+            path.trim_end_matches(".rs").split('/').filter(|it| !["mod", "main"].contains(it));
+        let program = modules.next().unwrap();
+        let module: String = modules.map(|it| format!("{it}::")).collect();
+        for rest in source.replace("\n#[tokio::test", "\n#[test").split("\n#[test").skip(1) {
+            let name = rest.split_once("fn ").unwrap().1.split('(').next().unwrap();
+            found.push((program.to_owned(), format!("{module}{name}")));
+        }
+    }
+    found
+}
+
+#[test]
+fn each_test_has_exactly_one_subject() {
+    let (subjects, mut tests) = (subjects(), tests());
+    assert!(tests.len() > 200, "{tests:?}");
+    tests.push(("unit".to_owned(), String::new()));
+    for (program, test) in &tests {
+        let has_it = |subject: &&Subject| {
+            subject
+                .tests
+                .iter()
+                .any(|(named, beginning)| named == program && test.starts_with(beginning))
+        };
+        let own = Vec::from_iter(subjects.iter().filter(has_it).map(|subject| &subject.name));
+        assert_eq!(own.len(), 1, "{program}/{test} has the subjects {own:?}: see tests/subjects");
+    }
+}
+
+#[test]
+fn the_manual_names_each_subject_with_its_shard() {
+    let manual = text("docs/testing.md");
+    for Subject { name, shard, .. } in subjects() {
+        assert!(manual.contains(&format!("\n| `{name}` | {shard} |")), "{name}");
+    }
+}
+
+#[test]
+fn a_release_waits_for_each_shard() {
+    let shards =
+        Vec::from_iter(BTreeSet::from_iter(subjects().iter().map(|subject| subject.shard)));
+    let workflow = text(".github/workflows/release.yml");
+    assert!(
+        workflow.contains(&format!("shard: {shards:?}\n"))
+            && workflow.contains("needs: [test, test-macos, shards]")
+    );
+}
