@@ -108,12 +108,11 @@ impl Journey {
         );
         import.follow(lab, 0);
         deploy.follow(lab, 0);
-        // NFS would map the user of the service to one id.
+        // The user of the service can have another id on each server. NFS would map them to one.
         let place = format!("/var/lib/baton-groups/web/{}", self.uploads);
         for server in ["web1", "web2"] {
-            lab[server].output(&format!(
-                "chown --reference {place}/ /mnt/shared && mount --bind /mnt/shared {place}"
-            ));
+            lab[server]
+                .output(&format!("chmod 777 /mnt/shared && mount --bind /mnt/shared {place}"));
         }
         typed(lab, self.after_deploy, 0);
     }
