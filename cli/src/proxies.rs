@@ -1,58 +1,67 @@
-//! Restart after which the services of a group trust a new balancer.
+//! Restart after which the services of a group trust a new balancer. `protocol` judges whether it is needed and harmless.
 
 use std::time::{Duration, Instant};
 
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed};
-use baton_api::request::{RestartRequest, Which};
-use baton_api::view::{GroupView, RolloutState};
+use baton_api::request::RestartRequest;
+use baton_api::view::GroupView;
 use baton_node::deploy::plan::planned;
+use baton_node::deploy::wait::wait_silently;
+use baton_protocol::fleet::proxies::ProxyRestart;
 use baton_protocol::id::GroupName;
-use baton_service::proxies::VARIABLE;
 use tokio::time::sleep;
 
 use crate::context::Shared;
 use crate::output::tell_line;
 use crate::settings::{LOOK_EVERY, view_of};
 
+/// Time for the servers to report whether they trust each balancer. One that is later shows in `baton status`.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Time for which an obstacle may pass by itself. A new balancer must first see the servers.
-const SETTLES_WITHIN: Duration = Duration::from_secs(30);
+const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longest wait for the restart, as with `baton restart`.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Restarts the services that do not trust each balancer, if that does nothing else. Returns the line for a person.
-pub async fn apply(shared: &Shared, group: &GroupName) -> Result<Option<String>, Failed> {
-    let view = view_of(shared, group).await?;
-    if !lacks_balancer(&view) {
-        return Ok(None);
-    }
+/// With `has_new_balancer`, the command has just named one, of which the servers may not have heard yet.
+pub async fn apply(
+    shared: &Shared,
+    group: &GroupName,
+    has_new_balancer: bool,
+) -> Result<Option<String>, Failed> {
+    let is_reported = |view: &GroupView| {
+        !has_new_balancer || view.version.is_none() || view.front.proxy_restart.is_some()
+    };
+    let obstacle = match await_view(shared, group, is_reported).await?.front.proxy_restart {
+        None => return Ok(None),
+        Some(ProxyRestart::Harmless) => obstacle(shared, group).await?,
+        Some(ProxyRestart::AppliesOtherSettings) => {
+            Some("that would apply other changed settings, too".to_owned())
+        }
+        Some(ProxyRestart::CausesDowntime) => {
+            Some("its only server would be down meanwhile".to_owned())
+        }
+    };
     let until_then = format!(
         "Until {group} has restarted, gunicorn and uvicorn take the requests of a new balancer for http"
     );
-    if let Some(obstacle) = obstacle(shared, group, &view).await? {
+    if let Some(obstacle) = obstacle {
         return Ok(Some(format!(
             "warning: {group} is not restarted now: {obstacle}\n{until_then}: baton restart -g {group}"
         )));
     }
     tell_line(&format!("the servers of {group} restart in turn, so that they trust each balancer"));
-    let (client, began) = (shared.client(), Instant::now());
-    let which = Which {
-        id: client.restart(&group, &RestartRequest { node: None, person: person() }).await?.rollout,
-    };
-    let mut moved_at = began;
-    while moved_at.elapsed() < SETTLES_WITHIN && began.elapsed() < RESTART_TIMEOUT {
-        match client.rollout(group, &which).await.map(|rollout| rollout.phase) {
-            // A server reports its settings after its permit has closed.
-            Ok(RolloutState::Done) if lacks_balancer(&view_of(shared, group).await?) => {}
-            Ok(RolloutState::Done) => {
-                return Ok(Some(format!("{group} has restarted, and trusts each balancer")));
-            }
-            Ok(phase) if phase.is_over() || phase == RolloutState::Paused => break,
-            Ok(RolloutState::Blocked) | Err(_) => {}
-            Ok(_) => moved_at = Instant::now(),
-        }
-        sleep(LOOK_EVERY).await;
+    let request = RestartRequest { node: None, person: person() };
+    let rollout = shared.client().restart(&group, &request).await?.rollout;
+    // A server reports its settings after its permit has closed.
+    let trusts = |view: &GroupView| view.front.proxy_restart.is_none();
+    if wait_silently(&shared.caller(), group, rollout, RESTART_TIMEOUT).await? == Exit::Done
+        && trusts(&await_view(shared, group, trusts).await?)
+    {
+        return Ok(Some(format!("{group} has restarted, and trusts each balancer")));
     }
     let message = format!(
         "the balancer is set up, and the restart is not done: baton rollout show -g {group}\n{until_then}"
@@ -60,31 +69,24 @@ pub async fn apply(shared: &Shared, group: &GroupName) -> Result<Option<String>,
     Err(Failed { exit: Exit::Paused, message })
 }
 
-/// Returns whether a server that takes part in rollouts has a service that does not trust each balancer.
-fn lacks_balancer(view: &GroupView) -> bool {
-    let takes_part =
-        |name: &str| view.absent.iter().chain(&view.quarantined).all(|other| other != name);
-    view.outdated
-        .iter()
-        .filter_map(|entry| entry.split_once(' '))
-        .any(|(name, changed)| takes_part(name) && changed.contains(VARIABLE))
-}
-
-/// Says why a person has to choose the moment.
-async fn obstacle(
+/// Returns the group once it meets the condition, or as it is after [`REPORT_TIMEOUT`].
+async fn await_view(
     shared: &Shared,
     group: &GroupName,
-    view: &GroupView,
-) -> Result<Option<String>, Failed> {
-    let alone = format!("({VARIABLE})");
-    if !view.settings.pending.is_empty()
-        || view.outdated.iter().any(|server| !server.ends_with(&alone))
-    {
-        return Ok(Some("that would apply other changed settings, too".to_owned()));
+    condition: impl Fn(&GroupView) -> bool,
+) -> Result<GroupView, Failed> {
+    let began = Instant::now();
+    loop {
+        let view = view_of(shared, group).await?;
+        if condition(&view) || began.elapsed() > REPORT_TIMEOUT {
+            return Ok(view);
+        }
+        sleep(LOOK_EVERY).await;
     }
-    if view.members < 2 && view.settings.second_port.is_none() {
-        return Ok(Some("its only server would be down meanwhile".to_owned()));
-    }
+}
+
+/// Says why `baton restart` would be refused or blocked.
+async fn obstacle(shared: &Shared, group: &GroupName) -> Result<Option<String>, Failed> {
     let began = Instant::now();
     loop {
         let plan = planned(&shared.client(), group, None).await?;
@@ -93,7 +95,7 @@ async fn obstacle(
             .or(plan.conflict)
             .or(plan.frozen)
             .or(plan.lost_data.into_iter().next());
-        if lasting.is_some() || plan.blocked.is_none() || began.elapsed() > SETTLES_WITHIN {
+        if lasting.is_some() || plan.blocked.is_none() || began.elapsed() > OBSTACLE_TIMEOUT {
             return Ok(lasting.or(plan.blocked));
         }
         sleep(LOOK_EVERY).await;

@@ -57,7 +57,7 @@ impl Succession {
             lines.push(await_serving(shared, group, &request.servers).await?);
         }
         if self.balances {
-            lines.extend(crate::proxies::apply(shared, group).await?);
+            lines.extend(crate::proxies::apply(shared, group, true).await?);
         }
         Ok(lines)
     }

@@ -46,7 +46,7 @@ pub mod offer;
 pub mod output;
 mod preparation;
 pub mod probe;
-pub mod proxies;
+mod proxies;
 pub mod removal;
 mod runtime;
 pub mod secrets;

@@ -19,9 +19,7 @@ use crate::launch::{Launch, Launcher};
 use baton_files::access::Access;
 use baton_files::image::Places;
 use baton_host::store::write_atomically;
-
-/// Variable that has the addresses, separated by commas.
-pub const VARIABLE: &str = "FORWARDED_ALLOW_IPS";
+use baton_protocol::fleet::proxies::VARIABLE;
 
 /// Name of the file with the value for the last start of an instance.
 const FILE: &str = "trusted-proxies";

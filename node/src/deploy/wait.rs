@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use baton_protocol::id::GroupName;
 
-use baton_api::caller::Caller;
+use baton_api::caller::{Caller, RolloutReport};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::Which;
-use baton_api::view::{RolloutState, first_line};
+use baton_api::view::{RolloutState, RolloutView, first_line};
 
 /// Interval at which a rollout is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -31,8 +31,35 @@ pub async fn wait(
     id: Option<String>,
     timeout: Duration,
 ) -> Outcome {
+    follow(caller, caller.console.rollout_report(), group, id, timeout).await
+}
+
+/// Like [`wait`], for a command that prints a result of its own.
+pub async fn wait_silently(
+    caller: &Caller,
+    group: &GroupName,
+    id: Option<String>,
+    timeout: Duration,
+) -> Outcome {
+    follow(caller, Box::new(Silent), group, id, timeout).await
+}
+
+struct Silent;
+
+impl RolloutReport for Silent {
+    fn update(&mut self, _: &RolloutView) {}
+
+    fn finish(&mut self, _: &RolloutView) {}
+}
+
+async fn follow(
+    caller: &Caller,
+    mut report: Box<dyn RolloutReport>,
+    group: &GroupName,
+    id: Option<String>,
+    timeout: Duration,
+) -> Outcome {
     let until = Instant::now() + timeout;
-    let mut report = caller.console.rollout_report();
     let mut id = id;
     let (mut blocked_since, mut leaderless_since) = (None, None);
     let (mut seen_at, mut reason) = (Instant::now(), None);

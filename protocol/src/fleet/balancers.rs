@@ -12,7 +12,6 @@ use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
 use crate::id::{GroupName, LogIndex, NodeId, NodeName};
 use crate::limits::WATCHERS_MAX;
-use crate::membership::Address;
 use crate::time::UnixTime;
 
 /// Bytes of the words on one certificate.
@@ -162,21 +161,6 @@ impl Group {
 }
 
 impl Fleet {
-    /// Returns the hosts of each balancer whose headers the service on `node` may believe: those that an order has named, and those whose
-    /// root has connected them by the right of their token. One that is off stays, because it comes back without a restart of the service.
-    pub fn trusted_proxies(&self, name: &GroupName, node: NodeId) -> Vec<Vec<String>> {
-        let Some(group) = self.groups.get(name) else { return Vec::new() };
-        let named = group.settings.definition.iter().flat_map(|definition| &definition.balancers);
-        let balancers = BTreeSet::from_iter(
-            named.chain(&group.balancers.off).copied().chain(group.watchers_of(node)),
-        );
-        let host = |address: &Address| {
-            Some(address.as_str().rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned())
-        };
-        let members = balancers.iter().filter_map(|balancer| self.members.get(balancer));
-        members.map(|member| member.addresses.iter().filter_map(host).collect()).collect()
-    }
-
     pub(super) fn apply_balancers(
         &mut self,
         entry: (LogIndex, UnixTime),

@@ -8,7 +8,8 @@
 //!   results
 //! * [`roster`]: members and voters; [`join_token`]: tokens with which servers join; [`output_pass`]: who may read a service's output
 //! * [`group`], [`policy`] and [`removed_group`]: groups; [`freeze`]: times without new releases; [`release`]: releases
-//! * [`settings`]: definitions, variables and secrets of groups; [`balancers`]: balancers that are off or lost, and their certificates
+//! * [`settings`]: definitions, variables and secrets of groups; [`balancers`]: balancers that are off or lost, and their certificates;
+//!   [`proxies`]: those that a service trusts
 //! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
 //! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
 //! * [`findings`]: what the leader has seen in a rollout; [`health`]: crashes and alarms; [`way_back`]: rules of a rollback
@@ -46,6 +47,7 @@ pub mod output_pass;
 pub mod permit;
 pub mod permit_lifecycle;
 pub mod policy;
+pub mod proxies;
 pub mod release;
 pub mod removed_group;
 pub mod repetition;

@@ -384,7 +384,10 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
         lines.insert(0, await_serving(shared, &group, &servers).await?);
     }
     if !balancers.is_empty() {
-        let restart = crate::proxies::apply(shared, &group).await?;
+        let is_new = |balancer: &NodeName| {
+            before.as_ref().is_none_or(|before| !before.balancers.contains(balancer.as_str()))
+        };
+        let restart = crate::proxies::apply(shared, &group, balancers.iter().any(is_new)).await?;
         // JSON has none of the lines.
         restart.iter().filter(|_| shared.output != Format::Text).for_each(|line| tell_line(line));
         lines.extend(restart);

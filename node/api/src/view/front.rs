@@ -1,9 +1,10 @@
 //! State of the balancers in front of a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use baton_protocol::fleet::balancers::Urgency;
 use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::proxies::ProxyRestart;
 use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
@@ -24,6 +25,12 @@ pub struct FrontView {
     pub certificates: Vec<CertificateView>,
     /// Whether a balancer that no node reads checks the health path of whole servers; known to the leader alone.
     pub checks_whole_servers: bool,
+    /// Whether users come by HTTPS to a balancer that baton reads.
+    pub is_https: bool,
+    /// Servers whose service does not believe the headers of each balancer before it has restarted.
+    pub lacking_proxies: Vec<String>,
+    /// Verdict on that restart.
+    pub proxy_restart: Option<ProxyRestart>,
 }
 
 /// Certificate of one domain on one balancer.
@@ -73,7 +80,12 @@ impl FrontView {
                 .sort_by(|a: &CertificateView, b| a.balancer.cmp(&b.balancer));
         }
         let report = |node| this.coordinator()?.evidence().service(now, fleet, name, node);
+        let site = this.coordinator().and_then(|leader| leader.evidence().site(name, group));
+        let lacking = BTreeSet::from_iter(group.lacking_proxies().map(|node| fleet.called(node)));
         Self {
+            is_https: !group.domains().is_empty() || site.is_some_and(|site| site.is_https),
+            lacking_proxies: Vec::from_iter(lacking),
+            proxy_restart: group.proxy_restart(),
             checks_whole_servers: group
                 .counted()
                 .filter_map(report)

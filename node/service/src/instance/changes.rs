@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::fleet::proxies;
 use baton_protocol::id::{ReleaseId, RevisionId};
 
 use super::Service;
 use crate::leaving::Leaving;
 use crate::memory;
 use crate::offer::{record_start, started_with};
-use crate::proxies::VARIABLE;
 use crate::settings::{SETTINGS_FILE, Settings};
 use crate::supervisor::Supervisor;
 
@@ -42,15 +42,11 @@ impl<S: Supervisor> Service<S> {
         // A busy systemd may not have answered at the start.
         let Some(before) = self.started_with.clone() else { return self.record_settings().await };
         let Some(settings) = self.present_settings().await else { return };
-        let mut changed = settings.changed_since(&before);
-        if let Some(running) = &self.running
-            && self.setup.launcher.lacks_proxy(&self.setup.dir, running).await
-        {
-            changed = Some(
-                changed
-                    .map_or_else(|| VARIABLE.to_owned(), |others| format!("{VARIABLE}, {others}")),
-            );
-        }
+        let lacks_proxy = match &self.running {
+            Some(running) => self.setup.launcher.lacks_proxy(&self.setup.dir, running).await,
+            None => false,
+        };
+        let changed = proxies::outdated(lacks_proxy, settings.changed_since(&before));
         if changed != self.changed {
             self.changed.clone_from(&changed);
             self.tell(ServiceEvent::Outdated(changed)).await;

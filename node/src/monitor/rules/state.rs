@@ -235,6 +235,13 @@ impl Notices {
                 self.advice(format!("{name}: rollouts go on without the balancer on {it}, until that server is back. For a new machine: baton server replace USER@{it}"));
             }),
         }
+        if front.is_https && !front.lacking_proxies.is_empty() {
+            let text = format!(
+                "{name}: the service on {} does not trust each balancer yet, so gunicorn and uvicorn take HTTPS for HTTP, and logins can fail: baton restart -g {name}",
+                named(&front.lacking_proxies)
+            );
+            self.symptom("balancer", &text, STATUS, &[]);
+        }
         let troubles =
             front.certificates.iter().filter_map(|it| Some((&it.balancer, it.problem.as_ref()?)));
         for (balancer, problem) in troubles.take(NAMED_MAX) {
@@ -423,6 +430,16 @@ mod tests {
         let status = Status { silent, ..status(json!({})) }.with_notices();
         let texts: Vec<_> = status.notices_of(Level::Problem).collect();
         assert_eq!(texts, ["no answer from n1, n2, n3, n4 and 296 more: baton doctor"]);
+    }
+
+    #[test]
+    fn an_untrusted_balancer_is_a_problem_if_users_come_by_https() {
+        let with = |is_https| {
+            status(json!({"front": {"is_https": is_https, "lacking_proxies": ["web1"]}}))
+        };
+        assert_eq!(with(false).verdict(), "All is well");
+        assert_eq!(with(true).verdict(), "1 problem needs you");
+        assert!(with(true).notices[0].text.ends_with("can fail: baton restart -g web"));
     }
 
     #[test]
