@@ -67,6 +67,7 @@ pub async fn run(mut config: Config, load: Load) -> Result<(), DaemonError> {
     let (handle, node) = driver::start(config, ShimProgram::default(), answerer).await?;
     let monitor = Monitor::start(handle.clone(), notifier, monitoring.lost_after);
     tokio::spawn(crate::own_nginx::follow(handle.clone(), Arc::clone(&present)));
+    tokio::spawn(crate::old_sites::report(handle.clone(), Arc::clone(&present)));
     let reloader = Reloader { load, present, node: handle.clone() };
     tokio::spawn(reloader.clone().follow_definitions());
     let served = Served { monitor, access: Access::default(), reloader };

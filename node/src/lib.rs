@@ -15,6 +15,7 @@ pub mod joining;
 mod listing;
 pub mod monitor;
 pub mod net;
+mod old_sites;
 mod own_nginx;
 pub mod preparation;
 pub mod reload;

@@ -55,7 +55,7 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 23] = [
+const FEATURES: [(Level, &str); 24] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -103,6 +103,7 @@ const FEATURES: [(Level, &str); 23] = [
     (Level::SIXTH, "a repeated command follows its rollout, and a retry uses the present settings"),
     (Level::SIXTH, "baton deploy --allow-downtime gets a release out while a server is dead"),
     (Level::SIXTH, "a new group stops a deployment that would discard a database in a container"),
+    (Level::SIXTH, "baton.toml can have root, closed and fallback under [files]"),
 ];
 
 impl Default for Level {

@@ -254,6 +254,7 @@ impl Mesh {
             files: 1,
             ready_path: None,
             is_grpc: false,
+            closed: Vec::new(),
             build: None,
             has_assets: false,
             tasks,
@@ -293,6 +294,7 @@ impl Mesh {
             files: 3,
             ready_path: None,
             is_grpc: false,
+            closed: Vec::new(),
             build: None,
             has_assets: self.assets,
             tasks,
@@ -372,5 +374,6 @@ fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
         writable: Vec::new(),
         has_workers_beside_files: false,
         has_runtime: false,
+        site: Default::default(),
     }
 }

@@ -1,7 +1,7 @@
 //! A Linux machine with baton on it: its configuration, its keys, its store of releases, and what its kernel tells.
 //!
 //! * [`config`]: `node.toml`; [`keys`]: the node's files of keys; [`store`]: the releases on its disk; [`daemon`]: baton's own unit
-//! * [`site`]: the files of nginx and PHP-FPM for a group; [`anchor`]: the way through directories that other users can change
+//! * [`site`]: the files of nginx and PHP-FPM for a group; [`nginx`]: that program and its configuration; [`anchor`]: the way through directories that other users can change
 //! * [`connection`]: TCP and TLS with a key; [`quota`]: bounds on connections; [`clock`]: time since the boot; [`kernel`]: calls that macOS lacks
 //! * [`user`], [`processes`], [`mounts`], [`tcp_table`], [`program`], [`shutdown`], [`older_systemd`]: facts of the machine; [`memory`]: what an idle daemon gives back
 
@@ -14,6 +14,7 @@ pub mod kernel;
 pub mod keys;
 pub mod memory;
 pub mod mounts;
+pub mod nginx;
 pub mod older_systemd;
 pub mod processes;
 pub mod program;

@@ -16,6 +16,14 @@ pub fn environment() -> [(String, String); 2] {
     [("PATH", SEARCH_PATH), ("LANG", "C.UTF-8")].map(|(name, value)| (name.into(), value.into()))
 }
 
+/// Returns the path of a program. Also looks where distributions put it for root only.
+pub fn named(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let mut places: Vec<_> = std::env::split_paths(&path).collect();
+    places.extend(["/usr/sbin", "/usr/local/sbin", "/snap/bin"].map(PathBuf::from));
+    places.into_iter().map(|place| place.join(name)).find(|file| file.is_file())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

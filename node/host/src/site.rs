@@ -17,6 +17,93 @@ pub enum Site {
     Php,
 }
 
+/// Form of a site in nginx. A site keeps its form until a person with `sudo` has seen the difference.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Edition {
+    /// The site of baton 0.5, with the defaults of nginx.
+    #[default]
+    First,
+    /// The site that `docs/reference/sites.md` describes.
+    Second,
+}
+
+/// Directories that a PHP site takes for its root if they have an `index.php`, the best first.
+pub const PHP_ROOTS: [&str; 3] = ["public", "webroot", "web"];
+
+/// Names of files that a PHP site sends to nobody: those of tools, databases, logs, settings and backups.
+pub const TOOL_FILES: [&str; 34] = [
+    "*.db",
+    "*.db-*",
+    "*.sqlite*",
+    "*.sql",
+    "*.sql.*",
+    "*.inc",
+    "*.ini",
+    "*.log",
+    "error_log",
+    "*.env",
+    "*.bak",
+    "*.old",
+    "*.orig",
+    "*.swp",
+    "*~",
+    "*.dist",
+    "auth.json",
+    "composer.json",
+    "composer.lock",
+    "package.json",
+    "package-lock.json",
+    "yarn.lock",
+    "pnpm-lock.yaml",
+    "phpunit.xml",
+    "*.neon",
+    "Dockerfile",
+    "Dockerfile.*",
+    "docker-compose*ml",
+    "compose.y*ml",
+    "compose.*.y*ml",
+    "Makefile",
+    "Procfile",
+    "Jenkinsfile",
+    "Vagrantfile",
+];
+
+impl Edition {
+    /// Returns the form of the site that serves a group's files here. A person who edits it can keep the second one. Blocks.
+    pub fn of_site(group: &GroupName) -> Self {
+        let line = format!("include {};", include(group, "rules").display());
+        let text = std::fs::read_to_string(nginx_file(group)).unwrap_or_default();
+        if text.lines().any(|own| own.trim_start().starts_with(&line)) {
+            Self::Second
+        } else {
+            Self::First
+        }
+    }
+}
+
+/// Returns a file that the daemon writes, and that the group's site includes.
+pub fn include(group: &GroupName, ending: &str) -> PathBuf {
+    format!("/etc/nginx/baton/{group}.{ending}").into()
+}
+
+/// Says that a site cannot follow the rules of a release.
+pub fn lacks_rules(group: &str, kind: &str) -> String {
+    format!(
+        "its site in nginx is from baton 0.5, and would ignore root, closed and fallback under [files]. To update it: baton group create {group} --kind {kind}"
+    )
+}
+
+impl Site {
+    /// Returns the value of `--kind`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Static => "static",
+            Self::Php => "php",
+        }
+    }
+}
+
 impl FromStr for Site {
     type Err = String;
 

@@ -15,7 +15,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::GroupName;
+use baton_protocol::agent::steering::ASKS_FOR_RELEASE;
+use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::slot::{InstanceName, Slot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -91,6 +92,7 @@ pub(super) fn one_line(reason: &str) -> String {
 #[derive(Debug, Default)]
 struct Known {
     states: BTreeMap<InstanceName, AgentState>,
+    releases: BTreeMap<InstanceName, ReleaseId>,
     askers: Askers,
 }
 
@@ -128,6 +130,11 @@ impl AgentCheck {
     /// Sets the reported state.
     pub fn set(&self, instance: InstanceName, state: AgentState) {
         locked(&self.states).states.insert(instance, state);
+    }
+
+    /// Sets the release that an instance runs.
+    pub fn set_release(&self, instance: InstanceName, release: ReleaseId) {
+        locked(&self.states).releases.insert(instance, release);
     }
 
     /// Returns whether balancers check a group only for the whole server.
@@ -180,10 +187,13 @@ async fn answer(mut stream: TcpStream, states: &States) -> io::Result<()> {
     let line = read_line(&mut stream).await;
     let answer = match check_request::group_asked_for(&line) {
         Some(path) => http_check::response(locked(states).health(path).as_ref()),
-        None => match state_for(&line, states) {
-            Some(state) => state.to_string(),
-            None => return Ok(()),
-        },
+        None => {
+            let instance = line.strip_suffix(ASKS_FOR_RELEASE);
+            let Some(state) = state_for(instance.unwrap_or(&line), states) else { return Ok(()) };
+            let release =
+                instance.and_then(|name| locked(states).releases.get(&name.parse().ok()?).copied());
+            state.to_string() + &release.map(|release| format!("{release}\n")).unwrap_or_default()
+        }
     };
     stream.write_all(answer.as_bytes()).await?;
     stream.shutdown().await?;
@@ -213,7 +223,7 @@ async fn read_line(stream: &mut TcpStream) -> String {
 /// Returns the state of the group that the line names. Without a name, returns the worst state of all groups.
 /// An unknown name is a mistake in a configuration, or this daemon has just started: then there is no answer.
 fn state_for(line: &str, states: &States) -> Option<AgentState> {
-    let Known { states, askers } = &mut *locked(states);
+    let Known { states, askers, .. } = &mut *locked(states);
     if line.is_empty() {
         return worst(
             states.iter().filter(|(name, _)| name.slot == Slot::First).map(|(_, state)| state),

@@ -3,20 +3,23 @@
 //! The mesh has the [`Wishes`], the server its [`OwnSettings`], and the release decides whether a process runs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use baton_protocol::baton_toml::service::{self, ServiceSpec};
+use baton_protocol::baton_toml::site::SiteRules;
 use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::settings::definition::{GroupKind, Layout};
 use baton_protocol::id::GroupName;
 use serde::{Deserialize, Serialize};
 
 use super::directory::Directory;
+use super::site_rules::kept_path;
 use super::systemd::environment::last_output;
 use super::variables::names_in;
 use baton_api::text::named;
 use baton_files::engine::Engine;
 use baton_host::config::{GroupConfig, UnitConfig};
-use baton_host::site::{self, Site};
+use baton_host::site::{self, Edition, Site};
 
 /// Settings that the mesh has for a group.
 #[derive(Clone, Debug, Default)]
@@ -53,6 +56,7 @@ pub struct Uses {
     placeholders: BTreeSet<String>,
     /// Names of the variables that `baton.toml` sets.
     variables: BTreeSet<String>,
+    site: SiteRules,
 }
 
 impl Uses {
@@ -60,7 +64,12 @@ impl Uses {
     pub fn of(spec: &ServiceSpec) -> Self {
         let runs = [&spec.run].into_iter().chain(spec.workers.values());
         let variables = runs.flat_map(|run| run.env.keys().cloned()).collect();
-        Self { is_files: spec.is_files, placeholders: service::variables(spec), variables }
+        Self {
+            is_files: spec.is_files,
+            placeholders: service::variables(spec),
+            variables,
+            site: spec.site.clone(),
+        }
     }
 }
 
@@ -72,6 +81,10 @@ pub struct OwnSettings {
     kind: Option<GroupKind>,
     /// Whether baton's site for nginx has the port of the service.
     listens: bool,
+    /// Form of that site.
+    edition: Edition,
+    /// Paths of `persist`.
+    persist: Vec<PathBuf>,
     /// Whether the release in service has no process.
     shows_files: bool,
     takes_variables: bool,
@@ -94,6 +107,8 @@ impl OwnSettings {
             kind: kind_of(config),
             listens: std::fs::read_to_string(site::nginx_file(group))
                 .is_ok_and(|it| it.contains(&listen)),
+            edition: Edition::of_site(group),
+            persist: unit.persist.clone(),
             shows_files: Directory::new(&unit.directory, &unit.persist).is_link(),
             takes_variables: config.takes_group_env,
             overridden: config.overridden.iter().map(|it| (*it).to_owned()).collect(),
@@ -138,6 +153,9 @@ impl OwnSettings {
                 "--port has no effect, because baton's site for nginx does not have it: {prepare}"
             ));
         }
+        if release.is_some_and(|uses| uses.site != SiteRules::default()) && !self.is_site() {
+            said.push("root, closed and fallback under [files] have no effect, because baton has not set up the web server. Write these rules into your own site".to_owned());
+        }
         if second_port.is_some() && is_files {
             said.push("--second-port has no effect, because files switch in one step".to_owned());
         } else if second_port.is_some() && self.overridden.contains("second_port") {
@@ -169,6 +187,16 @@ impl OwnSettings {
             _ => {}
         }
         said
+    }
+
+    /// Says why the server's site could not follow the rules of a release.
+    pub fn site_obstacle(&self, group: &str, release: &Uses) -> Option<String> {
+        let kind =
+            self.kind.filter(|kind| kind.is_site() && release.site != SiteRules::default())?;
+        match self.edition {
+            Edition::First => Some(site::lacks_rules(group, kind.name())),
+            Edition::Second => kept_path(&release.site, &self.persist),
+        }
     }
 
     /// Returns whether the server is prepared for images.

@@ -54,6 +54,7 @@ pub mod services;
 pub mod settings;
 pub mod shim;
 pub mod shutdown;
+mod site_rules;
 mod stale;
 pub mod storage;
 pub mod supervisor;

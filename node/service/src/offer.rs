@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use baton_protocol::baton_toml::service::ServiceSpec;
+use baton_protocol::fleet::closed::ClosedLater;
 use baton_protocol::id::{ReleaseId, RevisionId};
 use baton_protocol::node::settings::{Offer, OpenRevision};
 use tokio::sync::watch;
@@ -34,6 +35,11 @@ impl SharedOffer {
     /// Returns a receiver that wakes at each new offer.
     pub(crate) fn changes(&self) -> watch::Receiver<Offer> {
         self.0.subscribe()
+    }
+
+    /// Returns the paths that stay closed with earlier releases, once the log is known.
+    pub(crate) fn closed_later(&self) -> Option<ClosedLater> {
+        self.get().closed_later
     }
 
     /// Returns the hosts of each balancer.

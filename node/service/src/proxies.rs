@@ -70,7 +70,7 @@ impl Launcher {
             && !is_in_image()
     }
 
-    async fn balancer_addresses(&self) -> Vec<Vec<IpAddr>> {
+    pub(crate) async fn balancer_addresses(&self) -> Vec<Vec<IpAddr>> {
         let balancers = self.offer.proxies();
         join_all(Vec::from_iter(balancers.iter().map(|hosts| resolve(hosts)))).await
     }

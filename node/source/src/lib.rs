@@ -11,6 +11,7 @@ pub mod definition;
 pub mod dockerfile;
 pub mod git;
 pub mod github;
+pub mod htaccess;
 pub mod image;
 mod macos;
 pub mod member;

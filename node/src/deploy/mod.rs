@@ -4,6 +4,7 @@
 //! * `omissions`: files of the source that the service will not see; `queue`: waits for other rollouts; `repetition`: recognizes a repeated command
 //! * [`remote`]: the same from a machine outside the mesh, which has [`signed`] the release itself
 
+mod exposure;
 mod omissions;
 pub mod plan;
 mod queue;

@@ -12,16 +12,11 @@ use baton_api::caller::Caller;
 use baton_api::text;
 use baton_files::paths::current_link;
 use baton_files::runnable::service_file;
-use baton_files::saved;
 use baton_host::config::UnitConfig;
-use baton_host::site;
 use baton_service::adopted::changes::config_here;
 use baton_service::directory::{Directory, persist};
 use baton_source::contents::{Contents, named};
 use baton_source::definition;
-
-/// Size of a `.htaccess`, or of a file for nginx, that is read.
-const HTACCESS_BYTES_MAX: u64 = 64 * 1024;
 
 /// Names these files, and a probe that is missing. `persist` is a setting of each server, so only that of this machine is known.
 pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path, will_build: bool) {
@@ -45,8 +40,8 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path, will_bu
     else {
         return;
     };
-    if settings.site.is_some() {
-        tell_unprotected(caller, group, directory, &contents.files);
+    if let Some(kind) = settings.site.filter(|_| !will_build) {
+        super::exposure::tell(caller, group, kind, directory, &contents.files);
     }
     let is_first = !current_link(&caller.data_dir, group).exists() && !settings.unit.is_adopted();
     if let Some(spec) = spec.filter(|it| it.container.is_none() && (it.is_files || is_first)) {
@@ -61,40 +56,6 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path, will_bu
             settings.unit.directory.display()
         ));
     }
-}
-
-/// Names the directories that only Apache would keep from the public, unless the lines of a person for nginx name them.
-fn tell_unprotected(caller: &Caller, group: &GroupName, directory: &Path, files: &[PathBuf]) {
-    let lines = site::own_lines(group);
-    let denies = |file: &&PathBuf| {
-        let text = saved::read(&directory.join(file), HTACCESS_BYTES_MAX)
-            .unwrap_or_default()
-            .to_lowercase();
-        // Inside <Files>, such a line is about some files alone.
-        !text.contains("<files")
-            && ["deny from all", "require all denied"].iter().any(|it| text.contains(it))
-    };
-    // nginx serves only one of these, if the release has it.
-    let root = ["public", "webroot", "web"]
-        .into_iter()
-        .find(|it| directory.join(it).join("index.php").exists());
-    let found = files.iter().filter(|it| it.ends_with(".htaccess")).filter(denies);
-    let own = lines.read_dir().into_iter().flatten().flatten();
-    let own =
-        String::from_iter(own.filter_map(|it| saved::read(&it.path(), HTACCESS_BYTES_MAX).ok()));
-    let is_named = |path: &Path| path.iter().any(|it| own.contains(&*it.to_string_lossy()));
-    let open = found.filter_map(|it| it.parent()?.strip_prefix(root.unwrap_or_default()).ok());
-    let open = Vec::from_iter(
-        open.filter(|it| it.iter().next().is_some() && !is_named(it)).map(Path::to_owned),
-    );
-    let Some(first) = open.iter().min() else { return };
-    caller.console.warn(&format!(
-        "warning: nginx ignores .htaccess, so anybody can read {}. On each server, write a line such as `location ^~ /{}/ {{ deny all; }}` \
-         for each into {}/deny.conf, and run: systemctl reload nginx",
-        named(&open),
-        text::named(std::slice::from_ref(first)),
-        lines.display()
-    ));
 }
 
 /// Names the files of a running site that would no longer be served. A release of files replaces the `whole` directory, and any other

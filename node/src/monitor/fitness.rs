@@ -181,8 +181,13 @@ pub(crate) async fn add_to(plan: &mut Plan, node: &NodeHandle, needs: &Needs) {
     plan.warnings
         .extend(overriding(known.name.as_str(), &known.wishes.overriding(needs.uses.as_ref())));
     plan.without_effect = known.without_effect(&answers, needs.uses.as_ref());
+    let obstacle = |fitness: &Fitness| {
+        let of_site =
+            || fitness.own.as_ref()?.site_obstacle(known.name.as_str(), needs.uses.as_ref()?);
+        fitness.obstacle(needs).or_else(of_site)
+    };
     plan.unfit =
-        answers.iter().filter_map(|(name, it)| Some((name.clone(), it.obstacle(needs)?))).collect();
+        answers.iter().filter_map(|(name, it)| Some((name.clone(), obstacle(it)?))).collect();
     let problems =
         answers.iter().flat_map(|(name, it)| it.variables.iter().map(move |it| (name, &it.text)));
     plan.variables =

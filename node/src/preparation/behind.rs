@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use super::change::{Change, DEFAULT_SITE, output};
-use super::front::{add_own_lines, add_running_nginx, stored};
+use super::front::{add_own_lines, add_running_nginx, stored, update};
 use baton_balancer::domains::Grant;
 use baton_balancer::nginx::Survey;
 use baton_balancer::program;
+use baton_host::site::Edition;
 
 /// Lines that a person may change.
 const OWN_LINES: &str = "# A reload of nginx closes idle connections, and a request that the outer balancer sends just then fails. So none stays open.\nkeepalive_timeout 0;\n";
@@ -64,7 +65,12 @@ impl Outer {
         add_running_nginx(plan, &[port], None)?;
         add_own_lines(plan, group, &[("connections.conf", OWN_LINES)]);
         let file = before.as_ref().map_or(survey.file, |it| it.file.clone());
-        let grant = Grant { domains: Domains::default(), file, behind: Some(behind.clone()) };
+        let grant = Grant {
+            domains: Domains::default(),
+            file,
+            behind: Some(behind.clone()),
+            edition: Edition::Second,
+        };
         if before.as_ref() != Some(&grant) {
             let words = format!(
                 "keep {} up to date: nginx passes port {port} to {group}, answers {HEALTH_PATH}, and takes the client's address and scheme only from {}",
@@ -76,7 +82,14 @@ impl Outer {
                 .flat_map(|it| &it.behind)
                 .find(|it| it.port != port)
                 .map(|it| format!("close port {}\n", it.port));
-            plan.changes.push(stored(group, &grant, closed.unwrap_or_default() + &words)?);
+            let served = before.as_ref().filter(|before| before.behind.is_some());
+            let update =
+                served.and_then(|before| update(group, before, &grant)).unwrap_or_default();
+            plan.changes.push(stored(
+                group,
+                &grant,
+                closed.unwrap_or_default() + &words + &update,
+            )?);
         }
         Ok(())
     }

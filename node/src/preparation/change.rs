@@ -9,9 +9,15 @@ use std::process::{Command, Stdio};
 use serde::{Deserialize, Serialize};
 
 use baton_api::systemctl::systemctl;
+use baton_balancer::configuration::files::difference;
 use baton_files::access::{Access, temporary_file};
 use baton_files::file::{Replacement, replace};
 use baton_files::paths::DEFAULT_CONFIG;
+use baton_host::nginx::own_lines::OwnLines;
+use baton_host::nginx::site_rules::Facts;
+use baton_host::site::{self, Edition, Site};
+use baton_protocol::baton_toml::site::SiteRules;
+use baton_protocol::id::GroupName;
 use baton_protocol::text::shorten;
 
 /// Bytes of a program's errors that a message quotes.
@@ -57,6 +63,8 @@ pub(super) enum Change {
     Site {
         path: PathBuf,
         text: String,
+        /// Group of the site, and its kind.
+        site: (GroupName, Site),
     },
     /// New text of `node.toml`, with its table of the group.
     Configure {
@@ -90,9 +98,20 @@ impl Change {
                 format!("write {} ({}):{}", path.display(), rights.in_words(), indented(text))
             }
             Self::Replace { words, .. } => words.clone(),
-            Self::Site { path, text } => {
-                format!("write {}, and start or reload nginx:{}", path.display(), indented(text))
-            }
+            Self::Site { path, text, .. } => match fs::read_to_string(path) {
+                Ok(before) if before != *text => {
+                    format!(
+                        "update {}, and reload nginx:{}",
+                        path.display(),
+                        indented(&difference(&before, text))
+                    )
+                }
+                _ => format!(
+                    "write {}, and start or reload nginx:{}",
+                    path.display(),
+                    indented(text)
+                ),
+            },
             Self::Configure { table, .. } => {
                 format!("add to {DEFAULT_CONFIG}, so that it has:{}", indented(table))
             }
@@ -117,7 +136,19 @@ impl Change {
                 .directory(path.with_file_name(""))
                 .and_then(|()| Replacement::with(*access).write(path, text.as_bytes()))
                 .map_err(at(path)),
-            Self::Site { path, text } => {
+            Self::Site { path, text, site: (group, kind) } => {
+                // Once a site names them, the daemon has put the rules of the release there.
+                let is_kept = Edition::of_site(group) == Edition::Second;
+                let (own, rules) =
+                    (&OwnLines::read(&site::own_lines(group)), &SiteRules::default());
+                for (path, text) in
+                    (Facts { group, kind: *kind, rules, former: None, proxies: None, own }).files()
+                {
+                    if !is_kept || !path.exists() {
+                        let directory = Access::Public.directory(path.with_file_name(""));
+                        directory.and_then(|()| replace(&path, &text)).map_err(at(&path))?;
+                    }
+                }
                 let before = fs::read_to_string(path).ok();
                 replace(path, text).map_err(at(path))?;
                 load_site(path).or_else(|why| {

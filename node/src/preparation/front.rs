@@ -14,13 +14,15 @@ use super::change::{Change, NewFile, Rights, indented, output};
 use super::kind::add_nginx;
 use baton_api::systemctl::systemctl;
 use baton_api::view::local_time;
+use baton_balancer::configuration::files::difference;
 use baton_balancer::domains::certificate::{Bundle, FILE_BYTES_MAX};
-use baton_balancer::domains::{Grant, Site, certbot, own_certificate, own_lines};
-use baton_balancer::nginx::{Health, Survey, site_files};
+use baton_balancer::domains::{Grant, certbot, own_certificate, own_lines};
+use baton_balancer::nginx::{Survey, preview};
 use baton_balancer::program;
 use baton_files::access::Access;
 use baton_files::saved;
 use baton_host::clock;
+use baton_host::site::Edition;
 
 /// Timers by which the packages of certbot renew certificates.
 const TIMERS: [&str; 3] = ["certbot.timer", "certbot-renew.timer", "snap.certbot.renew.timer"];
@@ -63,7 +65,8 @@ impl Front {
         };
         self.take_from_others(plan, group)?;
         self.add_certificate(plan, group)?;
-        let grant = Grant { domains: self.domains.clone(), file, behind: None };
+        let grant =
+            Grant { domains: self.domains.clone(), file, behind: None, edition: Edition::Second };
         if before.as_ref() != Some(&grant) {
             plan.changes.push(change_to(group, before.as_ref(), &grant)?);
         }
@@ -219,6 +222,14 @@ pub(super) fn stored(group: &GroupName, grant: &Grant, words: String) -> Result<
     Ok(Change::Replace { path: Grant::path(group), text, access: Access::Public, words })
 }
 
+/// Returns the words for the step from an earlier form of a site to the present one, with the difference.
+pub(super) fn update(group: &GroupName, before: &Grant, grant: &Grant) -> Option<String> {
+    let earlier = (before.edition != grant.edition)
+        .then(|| Grant { edition: before.edition, ..grant.clone() })?;
+    let lines = difference(&preview(group, &earlier), &preview(group, grant));
+    Some(format!("\nupdate the site in {}:{}", grant.file.display(), indented(&lines)))
+}
+
 /// Returns whether a configuration of nginx has a `listen` with this port.
 fn listens(config: &str, port: u16) -> bool {
     let lines =
@@ -252,26 +263,14 @@ fn change_to(group: &GroupName, before: Option<&Grant>, grant: &Grant) -> Result
         ));
     }
     let mut words = words.join("\n");
-    if let Some(first) = names.first().filter(|_| earlier.is_empty()) {
-        let [pair, _] = grant.pairs(group, first);
-        let site = Site {
-            domains: vec![(first.clone(), Some((pair, "its checksum".to_owned())))],
-            ..Site::empty(grant)
-        };
-        let text = site_files(group, &site, Health::default())
-            .pop()
-            .map(|(_, text)| text)
-            .unwrap_or_default();
-        let servers = text
-            .split("\nupstream ")
-            .next()
-            .and_then(|it| it.split_once('\n'))
-            .map_or("", |(_, rest)| rest);
+    if !names.is_empty() && earlier.is_empty() {
+        let site = indented(&preview(group, grant));
         words += &format!(
-            "\nkeep {} up to date, with this for each domain:{}",
-            grant.file.display(),
-            indented(servers)
+            "\nkeep {} up to date, with this for each domain:{site}",
+            grant.file.display()
         );
+    } else if !names.is_empty() {
+        words.extend(before.and_then(|before| update(group, before, grant)));
     }
     stored(group, grant, words)
 }

@@ -10,8 +10,9 @@ use super::change::{Change, NewFile, Rights, output};
 use super::{Plan, Request};
 use baton_api::systemctl::systemctl;
 use baton_files::engine::Engine;
+use baton_files::paths::{DATA_DIR, current_link};
 use baton_host::config::GroupConfig;
-use baton_host::site;
+use baton_host::site::{self, Edition, Site};
 use baton_service::effect::kind_of;
 
 /// Packages for a server without PHP: the extensions that WordPress, Laravel, Symfony and MediaWiki ask for.
@@ -137,7 +138,11 @@ fn add_site(
             "{group} has port {own} here, and would not answer with a site at {port}"
         ));
     }
-    let has_port = present.as_ref().is_some_and(|it| it.contains(&format!("listen {port} ")));
+    // nginx still has the port of a site whose file a person has just deleted.
+    let has_port = match &present {
+        Some(text) => text.contains(&format!("listen {port} ")),
+        None => own() == Some(port) && current_link(Path::new(DATA_DIR), group).exists(),
+    };
     if !has_port && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() {
         return Err(format!(
             "another site or program has port {port}. Choose a free one with --port"
@@ -149,6 +154,8 @@ fn add_site(
         template
             .replace("@GROUP@", group.as_str())
             .replace("@SOCKET@", &site::php_socket(group).to_string_lossy())
+            .replace("@INCLUDE@.", &site::include(group, "").to_string_lossy())
+            .replace("@TOOLS@", &tool_files())
             .replace("@LINES@", &site::own_lines(group).to_string_lossy())
             .replace("@DIRECTORY@", &settings.unit.directory.to_string_lossy())
     };
@@ -184,14 +191,32 @@ fn add_site(
         Some(present)
             if present.split_once('\n').is_none_or(|(_, body)| signed(body) != present) =>
         {
-            plan.notes.push(format!("{} has your changes, and stays as it is", path.display()));
+            let how = match Edition::of_site(group) {
+                Edition::First => format!(
+                    ". It is the site of baton 0.5. For today's, move your changes to {}/own.conf, delete the site's file without a reload of nginx, and repeat this command",
+                    site::own_lines(group).display()
+                ),
+                Edition::Second => String::new(),
+            };
+            plan.notes
+                .push(format!("{} has your changes, and stays as it is{how}", path.display()));
         }
         // If the port is free, an earlier attempt has ended before the reload.
         Some(present)
             if present == text && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() => {}
-        _ => plan.changes.push(Change::Site { path, text }),
+        _ => plan.changes.push(Change::Site {
+            path,
+            text,
+            site: (group.clone(), if is_php { Site::Php } else { Site::Static }),
+        }),
     }
     Ok(())
+}
+
+/// Returns the regular expression for the files that a PHP site sends to nobody.
+fn tool_files() -> String {
+    let names = site::TOOL_FILES.map(|name| name.replace('.', "\\.").replace('*', "[^/]*"));
+    format!("/({})$", names.join("|"))
 }
 
 /// Puts a line above a file by which baton sees whether a person has changed it.

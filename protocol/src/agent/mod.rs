@@ -123,7 +123,9 @@ pub enum Input {
     Cleared(GroupName, Remains),
     /// Status of the local balancer for a group.
     BalancerStatus(GroupName, BalancerStatus),
-    /// All remarks on the configuration of that balancer.
+    /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
+    OldSites(BTreeSet<GroupName>),
+    /// All remarks on the configuration of the balancer beside this node.
     Remarks(GroupName, Vec<Remark>),
     /// Site that the balancer has in front of a group, if it reaches that by HTTP.
     Site(GroupName, Option<Site>),
@@ -202,6 +204,7 @@ pub struct Agent {
     progress: BTreeMap<ReleaseId, (u16, Instant)>,
     readings: BTreeMap<GroupName, LatestReading>,
     remarks: BTreeMap<GroupName, Vec<Remark>>,
+    old_sites: BTreeSet<GroupName>,
     sites: BTreeMap<GroupName, Site>,
     gates: GateMonitor,
     round: Round,
@@ -259,6 +262,7 @@ impl Agent {
             progress: BTreeMap::new(),
             readings: BTreeMap::new(),
             remarks: BTreeMap::new(),
+            old_sites: BTreeSet::new(),
             sites: BTreeMap::new(),
             gates: GateMonitor::new(gates),
             round: Round::default(),
@@ -319,6 +323,12 @@ impl Agent {
             balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect(),
             gates: self.gates.readings(),
             sites: self.sites.clone(),
+            old_sites: self
+                .old_sites
+                .iter()
+                .filter(|_| self.desired.level >= Level::SIXTH)
+                .cloned()
+                .collect(),
             remarks: self
                 .remarks
                 .iter()
@@ -755,6 +765,7 @@ impl Machine for Agent {
                 remarks.truncate(REMARKS_MAX);
                 self.remarks.insert(name, remarks);
             }
+            Input::OldSites(groups) => self.old_sites = groups,
             Input::Site(name, site) => {
                 self.sites.remove(&name);
                 self.sites.extend(site.map(|it| (name, it)));

@@ -209,6 +209,8 @@ struct LocalRelease {
     step: StagingStep,
     /// Damage that the last check has found. It is repaired if the release is staged.
     damage: Option<String>,
+    /// Error of the last attempt, until a later one has got further. A retry on a slow disk would otherwise look like progress.
+    failure: Option<String>,
 }
 
 /// Manager of the releases on one node.
@@ -249,7 +251,14 @@ impl ReleaseManager {
         let step = StagingStep::FetchingManifest;
         self.releases.insert(
             id,
-            LocalRelease { signed: signed.clone(), header, contents: None, step, damage: None },
+            LocalRelease {
+                signed: signed.clone(),
+                header,
+                contents: None,
+                step,
+                damage: None,
+                failure: None,
+            },
         );
         self.begin(id);
     }
@@ -328,18 +337,19 @@ impl ReleaseManager {
                 let Some(local) = self.releases.get_mut(&release) else { return };
                 let chunks = Arc::clone(&contents.chunks);
                 local.contents = Some(contents);
-                local.step = StagingStep::FetchingContent;
+                (local.step, local.failure) = (StagingStep::FetchingContent, None);
                 self.want(release, Part::Content, chunks, have, false);
             }
             StoreEvent::Sealed { release } => {
                 let Some(local) = self.releases.get_mut(&release) else { return };
-                local.step = StagingStep::Staged;
+                (local.step, local.failure) = (StagingStep::Staged, None);
                 self.outputs.push_back(ReleaseOutput::Changed(release));
             }
             StoreEvent::Checked { release, damage } => self.checked(release, damage),
             StoreEvent::NoRoomToSeed { .. } | StoreEvent::Portion(_) => {}
             StoreEvent::NoRoom { release, reason, .. } | StoreEvent::Failed { release, reason } => {
                 let Some(local) = self.releases.get_mut(&release) else { return };
+                local.failure = Some(reason.clone());
                 local.step = StagingStep::Failed { reason, again_at: now.after(RETRY_PAUSE) };
                 self.outputs.push_back(ReleaseOutput::Unwant(release));
             }
@@ -397,6 +407,7 @@ impl ReleaseManager {
             contents: Some(contents),
             step,
             damage: None,
+            failure: None,
         };
         let earlier = self.releases.insert(id, local);
         // A second request would begin the first pass anew.
@@ -526,7 +537,11 @@ impl ReleaseManager {
                 Some((*id, text::shorten(reason, TROUBLE_BYTES_MAX)))
             }
             StagingStep::Staged | StagingStep::Checking { .. } => None,
-            _ => local.damage.as_ref().map(|it| (*id, text::shorten(it, TROUBLE_BYTES_MAX))),
+            _ => local
+                .damage
+                .as_ref()
+                .or(local.failure.as_ref())
+                .map(|it| (*id, text::shorten(it, TROUBLE_BYTES_MAX))),
         })
     }
 

@@ -43,6 +43,9 @@ pub struct Report {
     /// Site that this balancer has in front of each group that it reaches by HTTP.
     #[serde(with = "Field::<5>")]
     pub sites: BTreeMap<GroupName, Site>,
+    /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
+    #[serde(with = "Field::<6>")]
+    pub old_sites: BTreeSet<GroupName>,
 }
 
 impl Report {

@@ -2,14 +2,23 @@
 //! does both, and gives the balancer the result by a reload.
 
 use core::net::SocketAddr;
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::agent::balancer::{AgentLink, Server, Weighting};
 use crate::fleet::canary::Weight;
+use crate::id::ReleaseId;
 use crate::slot::{ServerName, Slot};
+use crate::time::Instant;
 
 /// Checks in a row that must fail before a server is taken out.
 const FAILURES_MAX: u32 = 3;
+
+/// Time for which the last instance of a release still serves the files of its pages, after it has lost its users. Its drain waits.
+pub const FILES_LINGER: Duration = Duration::from_secs(3);
+
+/// End of a question to an agent whose answer is to have a second line, with the release. An agent of baton 0.5 answers nothing to it.
+pub const ASKS_FOR_RELEASE: &str = " release";
 
 /// Result of one question to the agent of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +39,16 @@ pub struct Lane {
     link: AgentLink,
     /// Checks in a row that have failed.
     failures: u32,
+    /// Release that the agent has named last.
+    release: Option<ReleaseId>,
+    /// Time at which the instance was last seen to have users, or at which it was first seen to drain after that.
+    served_at: Option<(Instant, Use)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Use {
+    Serving,
+    Draining,
 }
 
 impl Lane {
@@ -37,12 +56,24 @@ impl Lane {
     /// needs the word of its agent.
     pub fn new(slot: Slot) -> Self {
         let advised = slot.pick([Some(Weight::FULL), None]);
-        Self { advised, link: AgentLink::Works, failures: FAILURES_MAX }
+        Self {
+            advised,
+            link: AgentLink::Works,
+            failures: FAILURES_MAX,
+            release: None,
+            served_at: None,
+        }
     }
 
     /// Returns a server as an earlier daemon has left it in the balancer.
     pub fn resumed(weight: Option<Weight>) -> Self {
-        Self { advised: weight, link: AgentLink::Works, failures: 0 }
+        Self {
+            advised: weight,
+            link: AgentLink::Works,
+            failures: 0,
+            release: None,
+            served_at: None,
+        }
     }
 
     /// Takes the answer of the agent, and whether the port of the service has accepted a connection.
@@ -59,6 +90,22 @@ impl Lane {
             Answer::Down => (None, AgentLink::Works),
             Answer::Nothing(link) => (self.advised, link),
         };
+    }
+
+    /// Takes the release that the agent has named with its last answer. Without one, the earlier word stays in force.
+    pub fn observe_release(&mut self, now: Instant, release: Option<ReleaseId>) {
+        // An instance that has restarted during its drain has not passed its visit yet.
+        let is_replaced = release.is_some_and(|new| self.release.replace(new) != Some(new));
+        self.served_at = match self.served_at.filter(|_| !is_replaced) {
+            _ if self.wish().is_some() => Some((now, Use::Serving)),
+            Some((_, Use::Serving)) if self.drains() => Some((now, Use::Draining)),
+            draining => draining.filter(|_| self.drains()),
+        };
+    }
+
+    fn lingers(&self, now: Instant) -> bool {
+        matches!(self.served_at, Some((at, Use::Draining)) if now.since(at) < FILES_LINGER)
+            && !self.fails_check()
     }
 
     /// Returns whether the agent has said last that the service drains. A machine that shuts down says that it is down.
@@ -102,6 +149,31 @@ pub fn weights<'a, K: Ord>(lanes: impl Iterator<Item = (K, &'a Lane)>) -> BTreeM
         wishes.retain(|(.., lane)| !lane.fails_check());
     }
     wishes.into_iter().map(|(key, weight, _)| (key, weight)).collect()
+}
+
+/// Returns the instances that may be asked for a file which another release lacks, each with its release. There are none unless
+/// two releases are in service.
+///
+/// These are the instances that have users, so none that awaits its visit. Pages of a release are still loading when its last
+/// instance loses its users, so that one stays for [`FILES_LINGER`].
+pub fn file_sources<'a, K: Ord>(
+    now: Instant,
+    lanes: impl Iterator<Item = (K, &'a Lane)>,
+) -> BTreeMap<K, ReleaseId> {
+    let (mut sources, mut lingering) = (BTreeMap::new(), Vec::new());
+    for (key, lane) in lanes {
+        match lane.release {
+            Some(release) if lane.wish().is_some() && !lane.fails_check() => {
+                sources.insert(key, release);
+            }
+            Some(release) if lane.lingers(now) => lingering.push((key, release)),
+            _ => {}
+        }
+    }
+    let in_service = BTreeSet::from_iter(sources.values().copied());
+    sources.extend(lingering.into_iter().filter(|(_, release)| !in_service.contains(release)));
+    let releases = BTreeSet::from_iter(sources.values()).len();
+    if in_service.is_empty() || releases < 2 { BTreeMap::new() } else { sources }
 }
 
 /// Returns the servers that the list on the disk has while none is to get users, so that a balancer which starts without this node
@@ -180,5 +252,28 @@ mod tests {
         let mut lanes = [Lane::resumed(Some(Weight::FULL))];
         lanes[0].observe(&Answer::Up(Weight(0)), true);
         assert!(used(&lanes).is_empty());
+    }
+
+    #[test]
+    fn only_the_last_instance_of_a_release_serves_its_files_for_a_moment_longer() {
+        let (old, new, up, drains) =
+            (ReleaseId([1; 32]), ReleaseId([2; 32]), Weight::FULL, Weight(0));
+        let mut lanes = [Lane::new(Slot::First), Lane::new(Slot::First)];
+        for (second, answers, asked) in [
+            (0, [(up, old), (up, old)], 0),
+            (1, [(drains, old), (up, old)], 0),
+            (2, [(drains, new), (up, old)], 0),
+            (9, [(up, new), (up, old)], 2),
+            (20, [(up, new), (drains, old)], 2),
+            (22, [(up, new), (drains, old)], 2),
+            (23, [(up, new), (drains, old)], 0),
+        ] {
+            let now = Instant::ZERO.after(Duration::from_secs(second));
+            for (lane, (weight, release)) in lanes.iter_mut().zip(answers) {
+                lane.observe(&Answer::Up(weight), true);
+                lane.observe_release(now, Some(release));
+            }
+            assert_eq!(file_sources(now, lanes.iter().enumerate()).len(), asked, "at {second} s");
+        }
     }
 }

@@ -7,6 +7,7 @@ use super::build::BuildRecord;
 use super::origin::Origin;
 use crate::baton_toml::job::JobTitle;
 use crate::baton_toml::runtime;
+use crate::baton_toml::site;
 use crate::baton_toml::task::TaskTitle;
 use crate::codec::{self, DecodeError, Field};
 use crate::first_format::{FirstHeader, or_first};
@@ -53,6 +54,9 @@ pub struct Header {
     /// Inputs of the build, if a server has built the release.
     #[serde(with = "Field::<5>")]
     pub build: Option<BuildRecord>,
+    /// Paths that the site of the release closes. They stay closed after a rollback, also on a server that has never had the release.
+    #[serde(with = "Field::<6>")]
+    pub closed: Vec<String>,
 }
 
 /// Reference to a chunk, as manifests use it.
@@ -105,6 +109,9 @@ pub enum HeaderError {
         "a build has at most {VARIABLES_MAX} variables, with names of up to {VARIABLE_NAME_BYTES_MAX} bytes"
     )]
     Build,
+    /// The closed paths are too many, or one is no path.
+    #[error(transparent)]
+    Closed(#[from] site::RuleError),
 }
 
 /// Largest lead of a clock that signs releases, in seconds. Machines outside of the mesh number releases by their clocks.
@@ -146,6 +153,7 @@ impl Header {
         if runtimes().count() > runtime::KEYS.len() || !runtimes().all(is_word) {
             return Err(HeaderError::Build);
         }
+        site::check_closed(&self.closed)?;
         let allowed = 1..=MANIFEST_PIECE_BYTES_MAX;
         match self.manifest.iter().find(|piece| !allowed.contains(&(piece.len as usize))) {
             Some(piece) => Err(HeaderError::PieceLen(piece.len)),

@@ -14,6 +14,7 @@ use super::header::{ChunkRef, Header};
 use super::links;
 use super::path::{PathError, SafePath};
 use crate::baton_toml::service::{ServiceSpec, SpecError};
+use crate::baton_toml::site::{Fault, RuleError, SiteRules};
 use crate::codec::Field;
 use crate::codec::{self, DecodeError};
 use crate::first_format::{FirstManifest, or_first};
@@ -267,6 +268,7 @@ impl Manifest {
         check_sizes(&entries)?;
         links::check(&entries)?;
         service.as_ref().map_or(Ok(()), ServiceSpec::check)?;
+        service.iter().try_for_each(|spec| check_site(&spec.site, &entries))?;
         let unique_chunks = distinct_chunks(&entries)?;
         if unique_chunks.len() > CHUNKS_MAX as usize {
             return Err(ManifestError::TooManyChunks(unique_chunks.len()));
@@ -391,6 +393,20 @@ pub fn is_joined_from(frame: &[u8], pieces: &[ChunkRef]) -> bool {
         piece.matches(bytes)
     });
     all_match && rest.is_empty()
+}
+
+/// Refuses a root that is no directory, and a fallback that is no file. Each entry has directories for parents, so no link leads there.
+fn check_site(rules: &SiteRules, entries: &[ManifestEntry]) -> Result<(), SpecError> {
+    let fallback = rules.fallback_path();
+    for (key, path) in rules.fixed_paths() {
+        let is_fallback = fallback.as_ref() == Some(&path);
+        match entries.iter().find(|entry| entry.path.as_str() == path).map(|entry| &entry.kind) {
+            Some(EntryKind::File { .. }) if is_fallback => {}
+            Some(EntryKind::Dir { .. }) if !is_fallback => {}
+            _ => return Err(RuleError { key, path, fault: Fault::Missing }.into()),
+        }
+    }
+    Ok(())
 }
 
 fn check_order(entries: &[ManifestEntry]) -> Result<(), ManifestError> {

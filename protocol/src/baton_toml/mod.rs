@@ -13,5 +13,6 @@ mod reader;
 pub mod runtime;
 pub mod schedule;
 pub mod service;
+pub mod site;
 pub mod task;
 mod template;

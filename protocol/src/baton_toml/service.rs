@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::container::ContainerSpec;
 use super::job::{JobSpec, JobTitle};
 use super::question::HttpQuestion;
+use super::site::SiteRules;
 use super::task::{TaskSpec, TaskTitle};
 pub use super::template::TemplateError;
 use crate::agent::visit::Site;
@@ -59,6 +60,9 @@ pub struct ServiceSpec {
     /// Whether a build has put runtimes into the release, which its processes find first.
     #[serde(with = "Field::<5>")]
     pub has_runtime: bool,
+    /// Rules for the web server, if the release has no process.
+    #[serde(with = "Field::<6>")]
+    pub site: SiteRules,
 }
 
 impl ServiceSpec {

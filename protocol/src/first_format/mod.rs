@@ -108,6 +108,7 @@ impl From<FirstHeader> for Header {
             files,
             ready_path,
             is_grpc: false,
+            closed: Vec::new(),
             build: None,
             has_assets,
             tasks,
@@ -145,6 +146,7 @@ impl From<FirstManifest> for Unverified {
                     writable: Vec::new(),
                     has_workers_beside_files: false,
                     has_runtime: false,
+                    site: Default::default(),
                     jobs: Vec::new(),
                 }
             });

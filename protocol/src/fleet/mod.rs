@@ -12,7 +12,8 @@
 //!   [`proxies`]: those that a service trusts
 //! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
 //! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
-//! * [`findings`]: what the leader has seen in a rollout; [`health`]: crashes and alarms; [`way_back`]: rules of a rollback
+//! * [`findings`]: what the leader has seen in a rollout; [`health`]: crashes and alarms; [`way_back`]: rules of a rollback;
+//!   [`closed`]: paths of a site that stay closed after one
 //! * [`convergence`]: servers that have missed a rollout; [`absence`]: those that are gone for a while; [`departure`]: for good
 //! * [`switch`]: the step of blue-green rollouts that moves all servers at once
 //! * [`maintenance`]: work of people on whole servers; [`task`]: commands that run once for each release; [`job`]: those
@@ -27,6 +28,7 @@ pub mod authority;
 pub mod balancers;
 pub mod canary;
 pub mod cap;
+pub mod closed;
 pub mod command;
 pub mod convergence;
 pub mod departure;

@@ -181,6 +181,7 @@ impl Mesh {
             files: 0,
             ready_path: None,
             is_grpc: false,
+            closed: Vec::new(),
             build: None,
             jobs: Vec::new(),
             has_assets: false,

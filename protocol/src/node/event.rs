@@ -74,6 +74,8 @@ pub enum Input {
     Remarks(GroupName, Vec<Remark>),
     /// Site that the balancer has in front of a group, if it reaches that by HTTP.
     Site(GroupName, Option<Site>),
+    /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
+    OldSites(std::collections::BTreeSet<GroupName>),
     /// The runtime has measured a gate.
     Measured(Measurement, GateResult),
     /// This machine has other addresses now.

@@ -280,6 +280,7 @@ impl Node {
             Input::Remarks(group, remarks) => {
                 self.agent.handle(now, agent::Input::Remarks(group, remarks));
             }
+            Input::OldSites(groups) => self.agent.handle(now, agent::Input::OldSites(groups)),
             Input::Site(group, site) => self.agent.handle(now, agent::Input::Site(group, site)),
             Input::Measured(measurement, result) => {
                 self.agent.handle(now, agent::Input::Measured(measurement, result));

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::fleet::closed::ClosedLater;
 use crate::fleet::command::Command;
 use crate::fleet::event::Refusal;
 use crate::fleet::settings::edit::Edit;
@@ -46,6 +47,8 @@ pub struct Offer {
     pub keeps_volumes: bool,
     /// Hosts of each balancer whose headers the service may believe.
     pub proxies: Vec<Vec<String>>,
+    /// Paths that stay closed with earlier releases; `None` before the log is known, and in a mesh that can have no site.
+    pub closed_later: Option<ClosedLater>,
 }
 
 impl Offer {
@@ -65,6 +68,7 @@ struct OfferSource {
     lacks_keys: bool,
     keeps_volumes: bool,
     proxies: Vec<Vec<String>>,
+    closed_later: Option<ClosedLater>,
 }
 
 /// State of this node's work on settings.
@@ -77,6 +81,10 @@ pub(super) struct LocalSettings {
 }
 
 impl Node {
+    fn closed_later(&self, group: &GroupName) -> Option<ClosedLater> {
+        (self.fleet().level() >= Level::FIFTH).then(|| self.fleet().closed_later(group))
+    }
+
     /// Returns the settings with which the processes of a group start now.
     pub fn offer(&self, group: &GroupName) -> Offer {
         let wanted = self.fleet().wanted_settings(group, self.config.node);
@@ -99,6 +107,7 @@ impl Node {
             usual: open(wanted.usual),
             keeps_volumes: self.keeps_volumes(),
             proxies: self.fleet().trusted_proxies(group, self.config.node),
+            closed_later: self.closed_later(group),
             on_trial: wanted.on_trial.map(|(release, id)| (release, open(id))),
         }
     }
@@ -120,6 +129,7 @@ impl Node {
                 lacks_keys: !is_open,
                 keeps_volumes: self.keeps_volumes(),
                 proxies: self.fleet().trusted_proxies(&name, self.config.node),
+                closed_later: self.closed_later(&name),
             };
             if self.settings.offered.insert(name.clone(), source.clone()).unwrap_or_default()
                 != source

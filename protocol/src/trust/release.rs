@@ -186,6 +186,7 @@ mod tests {
             files: 12,
             ready_path: None,
             is_grpc: false,
+            closed: Vec::new(),
             build: None,
             jobs: Vec::new(),
             has_assets: false,

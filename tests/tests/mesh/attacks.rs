@@ -63,6 +63,7 @@ fn header(version: &str, sequence: u64) -> Header {
         files: 1,
         ready_path: None,
         is_grpc: false,
+        closed: Vec::new(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,

@@ -10,6 +10,7 @@ mod balancers;
 mod churn;
 mod cloud;
 mod containers;
+mod contract;
 mod domains;
 mod first_steps;
 mod from_a_server;

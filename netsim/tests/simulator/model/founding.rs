@@ -98,6 +98,7 @@ pub(crate) fn founded() -> (Fleet, Setting) {
             files: 0,
             ready_path: None,
             is_grpc: false,
+            closed: Vec::new(),
             build: None,
             jobs: Vec::new(),
             has_assets: false,

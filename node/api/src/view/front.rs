@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_protocol::fleet::balancers::Urgency;
 use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::proxies::ProxyRestart;
-use baton_protocol::id::GroupName;
+use baton_protocol::id::{GroupName, NodeId};
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 use schemars::JsonSchema;
@@ -31,6 +31,8 @@ pub struct FrontView {
     pub lacking_proxies: Vec<String>,
     /// Verdict on that restart.
     pub proxy_restart: Option<ProxyRestart>,
+    /// Servers whose site in nginx is still that of baton 0.5; known to the leader alone, from level 6 on.
+    pub old_sites: Vec<String>,
 }
 
 /// Certificate of one domain on one balancer.
@@ -82,7 +84,16 @@ impl FrontView {
         let report = |node| this.coordinator()?.evidence().service(now, fleet, name, node);
         let site = this.coordinator().and_then(|leader| leader.evidence().site(name, group));
         let lacking = BTreeSet::from_iter(group.lacking_proxies().map(|node| fleet.called(node)));
+        let has_old_site = |node: &&NodeId| {
+            let report =
+                this.coordinator().and_then(|leader| leader.evidence().fresh(now, fleet, **node));
+            report.is_some_and(|report| report.old_sites.contains(name))
+        };
+        let with_old_site = group.members.keys().chain(&group.watchers).filter(has_old_site);
         Self {
+            old_sites: Vec::from_iter(BTreeSet::from_iter(
+                with_old_site.map(|node| fleet.called(*node)),
+            )),
             is_https: !group.domains().is_empty() || site.is_some_and(|site| site.is_https),
             lacking_proxies: Vec::from_iter(lacking),
             proxy_restart: group.proxy_restart(),

@@ -16,6 +16,7 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr, TcpListener};
 use std::path::PathBuf;
 
+use baton_host::site::Edition;
 use baton_protocol::behind::Behind;
 use baton_protocol::domain::Domain;
 use baton_protocol::fleet::settings::definition::Domains;
@@ -38,6 +39,9 @@ pub struct Grant {
     /// Outer balancer whose requests nginx passes to this server's own slots.
     #[serde(default)]
     pub behind: Option<Behind>,
+    /// Form of the site that root has seen.
+    #[serde(default)]
+    pub edition: Edition,
 }
 
 impl Grant {
@@ -127,6 +131,9 @@ pub struct Site {
     /// Outer balancer, if nginx serves only its own server.
     #[serde(default)]
     pub behind: Option<Behind>,
+    /// Form of the site.
+    #[serde(default)]
+    pub edition: Edition,
 }
 
 impl Site {
@@ -139,6 +146,7 @@ impl Site {
             has_ipv6: TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok(),
             has_http2_directive: crate::nginx::has_http2_directive(),
             behind: None,
+            edition: grant.edition,
         }
     }
 
@@ -153,6 +161,7 @@ impl Site {
             file: grant.file.clone(),
             domains: grant.domains.names.iter().map(with_certificate).collect(),
             behind: grant.behind.clone(),
+            edition: grant.edition,
             ..self
         }
     }

@@ -7,6 +7,7 @@ use baton_protocol::agent::listing::List;
 use baton_protocol::agent::remark::{Effect, Remark};
 use baton_protocol::id::GroupName;
 
+use super::contract::Sources;
 use super::files::{Files, Places, agent_in, own_upstream, servers_in};
 use super::group::Group;
 use super::layout::{self, Layout};
@@ -20,13 +21,14 @@ use super::workers::Workers;
 use crate::configuration::handover::list_of;
 use crate::configuration::mandate::{self, Mandate};
 use crate::configuration::{self, Applied, Lookup, lookup, lookup_among, reader};
-use crate::domains::{Grant, Site};
+use crate::domains::{Grant, Site, own_lines};
 use crate::reach;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::view::{BalancerView, NodeView};
 use baton_files::access::Access;
 use baton_host::config::{self, BalancerKind};
+use baton_host::nginx::own_lines::OwnLines;
 
 /// Wishes of a person.
 pub struct Request {
@@ -217,6 +219,8 @@ impl Change {
             servers: &lanes.for_disk(&on_disk),
             site: site.as_ref(),
             health: super::Health { agent: agent_in(&list), is_withdrawn: false },
+            own: &OwnLines::read(&own_lines(group)),
+            sources: &Sources::new(),
         };
         let mut files = Vec::new();
         for (path, new) in own.all().into_iter().chain(theirs.iter().cloned()) {

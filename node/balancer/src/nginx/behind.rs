@@ -31,7 +31,7 @@ pub(super) fn variables(prefix: &str, behind: &Behind) -> String {
 
 /// Source of the answers to the health path.
 #[derive(Clone, Copy, Default)]
-pub struct Health {
+pub(super) struct Health {
     /// Address of the node's own health path.
     pub(super) agent: Option<SocketAddr>,
     /// Whether the server is drained, and so is to stay out also while no daemon runs.

@@ -35,6 +35,7 @@ impl<'a> Block<'a> {
         let handles = |it: &&Directive<'_>| {
             matches!(it.word(0), "server" | "location" | "if" | "limit_except")
                 && it.word(1) != super::behind::CHECK_OF_SERVICE
+                && !super::contract::is_internal(&it.words)
         };
         let inner =
             self.own.block.iter().filter(handles).map(|own| Self {

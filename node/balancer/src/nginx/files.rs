@@ -3,18 +3,21 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use baton_protocol::behind::Behind;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::slot::{ServerName, Slot};
 
+use super::contract::{Contract, Sources};
 use super::layout::Layout;
+use super::syntax::Directive;
 use super::{behind, site};
 use crate::domains::Site;
-
-pub(super) const HEAD: &str = "# baton writes this file, and replaces any edit.\n";
+use baton_host::nginx::own_lines::OwnLines;
+pub(super) use baton_host::nginx::{HEAD, is_batons};
+use baton_host::site::Edition;
 
 /// Fields of baton's log, with `@` for the beginning of the group's variables. The path has no query. A request that its client has given up has the status 499. Version 0.4 reads up to the second `|`.
 const LOG_FORMAT: &str = "$upstream_addr|$upstream_status |$upstream_header_time|$upstream_response_time|$status|$proxy_host|$request_method $@_path";
@@ -56,6 +59,8 @@ pub(super) struct Places {
     pub(super) servers: PathBuf,
     /// File with all lines of a location.
     pub(super) location: PathBuf,
+    /// File with the same for the location of baton's own site.
+    pub(super) proxy: PathBuf,
     /// File with baton's log alone, which a block includes beside its own.
     pub(super) count: PathBuf,
     /// File with the cookie for canaries alone.
@@ -72,19 +77,18 @@ impl Places {
             http: format!("/etc/nginx/conf.d/00-baton-{group}.conf").into(),
             servers: format!("/etc/nginx/baton/{group}.servers").into(),
             location: format!("/etc/nginx/baton/{group}.conf").into(),
+            proxy: format!("/etc/nginx/baton/{group}.proxy").into(),
             count: format!("/etc/nginx/baton/{group}.count").into(),
             cookie: format!("/etc/nginx/baton/{group}.cookie").into(),
             challenge: format!("/etc/nginx/baton/{group}.challenge").into(),
             log: format!("/var/log/nginx/baton-{group}.log").into(),
         }
     }
-}
 
-/// Whether a file of the configuration is baton's, for any group.
-pub(super) fn is_batons(file: &Path) -> bool {
-    file.starts_with("/etc/nginx/baton")
-        || file.to_string_lossy().starts_with("/etc/nginx/conf.d/00-baton-")
-        || file.file_name().is_some_and(|it| it.to_string_lossy().starts_with(site::FILE_PREFIX))
+    /// Returns whether a block includes a file that leads to the group, and that can have logs and the cookie.
+    pub(super) fn leads_from(&self, block: &Directive<'_>) -> bool {
+        block.includes(&self.location) || block.includes(&self.proxy)
+    }
 }
 
 /// Address of each server, and its weight if it gets users.
@@ -96,6 +100,11 @@ pub(crate) type Shares = Vec<(NodeName, u32)>;
 /// Returns the address of the health path of the first server in a list.
 pub(super) fn agent_in(list: &baton_protocol::agent::listing::List) -> Option<SocketAddr> {
     list.values().find_map(|it| Some(SocketAddr::new(it.ip?, it.ports.agent_check?)))
+}
+
+/// Returns the beginning of a group's variables.
+pub(super) fn prefix(group: &GroupName) -> String {
+    format!("baton_{}", group.as_str().replace(|c: char| !c.is_ascii_alphanumeric(), "_"))
 }
 
 /// Returns the name of the upstream that baton writes itself.
@@ -129,6 +138,9 @@ pub(super) struct Files<'a> {
     pub(super) servers: &'a Servers,
     pub(super) site: Option<&'a Site>,
     pub(super) health: behind::Health,
+    /// Lines of a person for that site.
+    pub(super) own: &'a OwnLines,
+    pub(super) sources: &'a Sources,
 }
 
 impl Files<'_> {
@@ -142,27 +154,41 @@ impl Files<'_> {
             (places.cookie, format!("{HEAD}{}", self.cookie())),
             (places.location, self.location() + &self.logs_of_location()),
         ];
-        all.extend(self.site.into_iter().flat_map(|it| site::files(self.group, it, self.health)));
+        let contract = self.contract();
+        all.extend(self.proxy().map(|text| (places.proxy, text + &self.logs_of_location())));
+        all.extend(
+            self.site
+                .into_iter()
+                .flat_map(|it| site::files(self.group, it, contract.as_ref(), self.health)),
+        );
         all
     }
 
     /// Returns the files in an order of writing in which each step is a valid configuration. `present` is the old text for `http`.
     pub(super) fn steps(&self, present: &str) -> Vec<(PathBuf, String)> {
         let changes = !present.is_empty() && present != self.http();
-        let without_logs = changes.then(|| (Places::of(self.group).location, self.location()));
-        without_logs.into_iter().chain(self.all()).collect()
+        let Places { location, proxy, .. } = Places::of(self.group);
+        let without_logs = [(location, Some(self.location())), (proxy, self.proxy())];
+        let without_logs = without_logs.into_iter().filter_map(|(path, text)| Some((path, text?)));
+        without_logs.filter(|_| changes).chain(self.all()).collect()
+    }
+
+    /// Returns the facts for the texts of a site in its present form.
+    fn contract(&self) -> Option<Contract<'_>> {
+        let site = self.site.filter(|site| site.edition == Edition::Second)?;
+        Some(Contract::of(self.group, self.upstream, site, self.own, self.sources))
+    }
+
+    fn proxy(&self) -> Option<String> {
+        Some(format!("{HEAD}{}{}", self.contract()?.proxy(), self.cookie()))
     }
 
     fn behind(&self) -> Option<&Behind> {
         self.site?.behind.as_ref()
     }
 
-    /// Returns the beginning of the group's variables.
     fn prefix(&self) -> String {
-        format!(
-            "baton_{}",
-            self.group.as_str().replace(|it: char| !it.is_ascii_alphanumeric(), "_")
-        )
+        prefix(self.group)
     }
 
     /// Whether there is a canary, whose users are to stay with it.
@@ -227,14 +253,17 @@ impl Files<'_> {
     /// A POST fails if its server closes the idle connection just then, and gunicorn does so after 2 s. So nginx closes it first.
     fn http(&self) -> String {
         let (name, own) = (self.prefix(), own_upstream(self.group));
-        let fields = LOG_FORMAT.replace('@', &name);
+        let (fields, contract) = (LOG_FORMAT.replace('@', &name), self.contract());
+        // After an upgrade to HTTP/2, a client could send any request past the lines of the site.
+        let protocols = if contract.is_some() { "'~*^(?!.*h2c).'" } else { "~*^websocket$" };
         let mut text = format!(
             "{HEAD}log_format {name} '{fields}';\n\
              map $request_uri ${name}_path {{ default ''; '~^(?<baton_path>[^?;#]{{0,100}})' $baton_path; }}\n\
-             map $http_upgrade ${name}_upgrade {{ default ''; ~*^websocket$ upgrade; }}\n\
+             map $http_upgrade ${name}_upgrade {{ default ''; {protocols} upgrade; }}\n\
              map $http_host ${name}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"
         );
         text.extend(self.behind().map(|it| behind::variables(&name, it)));
+        text.extend(contract.map(|contract| contract.http()));
         if self.layout.logging.is_in_http {
             text += &self.log();
         }

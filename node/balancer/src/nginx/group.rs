@@ -12,6 +12,7 @@ use baton_protocol::agent::visit::Site;
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::ServerName;
 
+use super::contract::Sources;
 use super::files::{Files, Places, Servers, agent_in, servers_in};
 use super::layout::Layout;
 use super::log::Log;
@@ -24,8 +25,11 @@ use super::workers::Held;
 use crate::backlog::Backlog;
 use crate::configuration::lookup;
 use crate::configuration::mandate::Mandate;
+use crate::domains::own_lines;
 use baton_files::file;
 use baton_host::config::BalancerKind;
+use baton_host::nginx::own_lines::OwnLines;
+use baton_host::site::Edition;
 
 pub(super) struct Group {
     pub(super) name: GroupName,
@@ -38,7 +42,11 @@ pub(super) struct Group {
     loaded: Servers,
     /// Servers in the group's file. They differ from the loaded ones while none of those gets users.
     on_disk: Servers,
+    /// Instances that are to be asked for the files of another release, and those that nginx has got last.
+    sources: Sources,
+    loaded_sources: Sources,
     layout: Layout,
+    own: OwnLines,
     pub(super) remarks: Vec<Remark>,
     log: Log,
     requests: Option<BTreeMap<ServerName, Requests>>,
@@ -73,7 +81,10 @@ impl Group {
             is_withdrawn: false,
             loaded: on_disk.clone(),
             on_disk,
+            sources: Sources::new(),
+            loaded_sources: Sources::new(),
             layout: Layout::default(),
+            own: OwnLines::default(),
             remarks: Vec::new(),
             log: Log::default(),
             requests: None,
@@ -101,6 +112,28 @@ impl Group {
                 || self.lanes.0.values().any(|(_, lane)| lane.drains()))
                 && self.lanes.wanted().values().all(|(_, weight)| weight.is_none());
         }
+        self.sources = if self.has_contract() { self.lanes.sources() } else { Sources::new() };
+    }
+
+    /// Whether baton writes a site of the present form for the group.
+    fn has_contract(&self) -> bool {
+        let site = self.mandate.as_ref().ok().and_then(|mandate| mandate.site.as_ref());
+        site.is_some_and(|site| {
+            site.edition == Edition::Second && (site.behind.is_some() || !site.domains.is_empty())
+        })
+    }
+
+    /// Returns the directory of a person's lines for that site.
+    pub(super) fn own_directory(&self) -> PathBuf {
+        own_lines(&self.name)
+    }
+
+    fn read_own(&self) -> OwnLines {
+        if self.has_contract() {
+            OwnLines::read(&self.own_directory())
+        } else {
+            OwnLines::default()
+        }
     }
 
     /// Counts the requests that have ended. `open` has the connections to each address, if they were counted anew.
@@ -126,7 +159,7 @@ impl Group {
     pub(super) fn read_layout(&mut self, program: &Program, texts: &Texts) {
         let (config, places, default_log) =
             (&syntax::read(texts), &self.places, program.default_log());
-        self.layout = Layout::of(config, places, default_log);
+        (self.layout, self.own) = (Layout::of(config, places, default_log), self.read_own());
         let (layout, lookup) = (&self.layout, &lookup());
         let remarks = |Mandate { list, no_cookie, .. }: &Mandate| {
             let has_cookie = !no_cookie && program.can_set_cookies();
@@ -165,6 +198,8 @@ impl Group {
                 agent: agent_in(&mandate.list),
                 is_withdrawn: self.is_withdrawn,
             },
+            own: &self.own,
+            sources: &self.sources,
         })
     }
 
@@ -174,8 +209,10 @@ impl Group {
         let has_hash = self.mandate.as_ref().is_ok_and(|it| !it.shares.is_empty());
         let method = has_hash.then(|| "hash".to_owned());
         let layout = Layout { upstream, method, refuses_cookie: true, ..Layout::default() };
-        let servers = self.lanes.for_disk(&self.on_disk);
-        self.files(program, &layout, &servers).map(|it| it.all()).unwrap_or_default()
+        let (servers, own) = (self.lanes.for_disk(&self.on_disk), &self.read_own());
+        self.files(program, &layout, &servers)
+            .map(|files| Files { own, ..files }.all())
+            .unwrap_or_default()
     }
 
     fn to_load(&self, empty: EmptyList) -> Servers {
@@ -198,6 +235,8 @@ impl Group {
     /// Takes note that nginx has read the files on somebody else's order.
     pub(super) fn was_reloaded(&mut self) {
         self.loaded.clone_from(&self.on_disk);
+        // If the files still have any, they are behind, and the next reload comes before the next reading.
+        self.loaded_sources.clone_from(&self.sources);
     }
 
     /// Returns whether the files or the loaded servers differ from the wanted ones.
@@ -228,6 +267,7 @@ impl Group {
         // baton's own site may have become the entrance.
         self.read_layout(program, &texts);
         (self.on_disk, self.loaded) = (self.to_load(EmptyList::Forbidden), servers);
+        self.loaded_sources.clone_from(&self.sources);
         Ok(())
     }
 
@@ -257,6 +297,10 @@ impl Group {
         let server = |(name, (at, weight)): (&ServerName, &(SocketAddr, Option<_>))| {
             let mut server =
                 self.lanes.0.get(name)?.1.seen(*at, weight.filter(|_| !is_last_resort));
+            if !server.sends && self.loaded_sources.values().any(|instances| instances.contains(at))
+            {
+                (server.sends, server.state) = (true, "UP, for the files of its pages".to_owned());
+            }
             server.sessions = held.values().filter_map(|it| it.servers.get(at)).sum();
             server.waiting = held
                 .iter()

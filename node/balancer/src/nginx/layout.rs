@@ -81,7 +81,8 @@ pub(super) fn second_cookie<'a>(
     let is_cookie = |it: &&Directive<'_>| {
         matches!(it.word(0), "userid" | "userid_name" | "userid_path") && !is_batons(it.file)
     };
-    match [&places.location, &places.cookie].map(|it| block.include_of(it)) {
+    let whole = block.include_of(&places.location).or_else(|| block.include_of(&places.proxy));
+    match [whole, block.include_of(&places.cookie)] {
         [None, None] => None,
         [Some(_), Some(second)] => Some(second),
         _ => block.block.iter().find(is_cookie),

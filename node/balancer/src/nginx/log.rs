@@ -11,6 +11,8 @@ use std::path::Path;
 use baton_protocol::agent::requests::{Details, RequestCount};
 use rustix::fs::{Mode, OFlags};
 
+use super::contract::OTHER_RELEASE;
+
 /// Size from which the file is emptied. Lines that arrive in that instant are not counted.
 const BYTES_MAX: u64 = 1024 * 1024;
 
@@ -74,12 +76,20 @@ pub(super) fn counts(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, Ended>
         let [addresses, statuses, times, _, own, last, request] =
             [(); 7].map(|()| fields.next().unwrap_or_default());
         // A colon separates the upstreams of a request that nginx has redirected. It names only that of the last location.
-        let addresses = match matches!(last, "-" | "") || last.eq_ignore_ascii_case(upstream) {
-            true => addresses,
-            false => addresses.rsplit_once(" : ").unwrap_or_default().0,
-        };
+        let is_other_release =
+            last.starts_with(OTHER_RELEASE) && last.ends_with(&format!("-of-{upstream}"));
+        // Only a file that the other release has excuses the 404. One that both lack counts once, for the first server.
+        let is_found = is_other_release && own.parse().is_ok_and(|status: u16| status < 400);
+        let excused = if is_found { items(addresses).count().saturating_sub(1) } else { 0 };
+        let addresses =
+            match is_found || matches!(last, "-" | "") || last.eq_ignore_ascii_case(upstream) {
+                true => addresses,
+                false => addresses.rsplit_once(" : ").unwrap_or_default().0,
+            };
         let times = items(times).map(|it| it.parse::<f64>().ok()).chain(std::iter::repeat(None));
-        for ((address, status), seconds) in items(addresses).zip(items(statuses)).zip(times) {
+        for ((address, status), seconds) in
+            items(addresses).zip(items(statuses)).zip(times).skip(excused)
+        {
             let Ok(address) = address.parse() else { continue };
             let timed = seconds
                 .map(|it| Details::timed(1, (it * 1_000.0).round() as u64))

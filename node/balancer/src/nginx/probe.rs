@@ -6,22 +6,26 @@ use std::time::Duration;
 
 use baton_protocol::agent::balancer::AgentLink;
 use baton_protocol::agent::listing::List;
-use baton_protocol::agent::steering::{Answer, Lane, last_resort, weights};
+use baton_protocol::agent::steering::{
+    ASKS_FOR_RELEASE, Answer, Lane, file_sources, last_resort, weights,
+};
 use baton_protocol::fleet::canary::Weight;
-use baton_protocol::id::GroupName;
+use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::slot::ServerName;
 use futures::StreamExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::contract::Sources;
 use super::files::Servers;
+use baton_host::clock;
 
 /// Time that an agent gets for its answer, and a service to accept a connection.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// Bytes of an agent's answer that are read.
-const ANSWER_BYTES_MAX: u64 = 128;
+const ANSWER_BYTES_MAX: u64 = 256;
 
 /// Servers that are asked at once.
 const AT_ONCE_MAX: usize = 128;
@@ -77,8 +81,10 @@ impl Lanes {
             let agent = entry.ports.agent_check.map(|port| SocketAddr::new(ip, port));
             questions.push(async move {
                 let (mut lane, instance) = (lane, slot.of(group).to_string());
-                let (answer, open) = tokio::join!(ask_agent(agent, &instance), first_open(&places));
+                let ((answer, release), open) =
+                    tokio::join!(ask_agent(agent, &instance), first_open(&places));
                 lane.observe(&answer, open.is_some());
+                lane.observe_release(clock::now(), release);
                 (name, (open.unwrap_or(usual), lane))
             });
         }
@@ -92,6 +98,17 @@ impl Lanes {
             .iter()
             .map(|(name, (at, _))| (name.clone(), (*at, weights.get(name).copied())))
             .collect()
+    }
+
+    /// Returns the instances that are asked for a file which another release lacks.
+    pub(super) fn sources(&self) -> Sources {
+        let mut sources = Sources::new();
+        for (address, release) in
+            file_sources(clock::now(), self.0.values().map(|(at, lane)| (*at, lane)))
+        {
+            sources.entry(release).or_default().insert(address);
+        }
+        sources
     }
 
     /// Returns the servers as the disk is to have them, where it had `before`: never without one that gets users.
@@ -124,16 +141,24 @@ async fn first_open(places: &[SocketAddr]) -> Option<SocketAddr> {
     None
 }
 
-async fn ask_agent(agent: Option<SocketAddr>, instance: &str) -> Answer {
-    let Some(agent) = agent else { return Answer::Nothing(AgentLink::Missing) };
-    let ask = async {
+/// Returns the state of an instance, and its release if the agent names that.
+async fn ask_agent(agent: Option<SocketAddr>, instance: &str) -> (Answer, Option<ReleaseId>) {
+    let Some(agent) = agent else { return (Answer::Nothing(AgentLink::Missing), None) };
+    let ask = async |end: &str| {
         let (mut stream, mut answer) = (TcpStream::connect(agent).await?, String::new());
-        stream.write_all(format!("{instance}\n").as_bytes()).await?;
+        stream.write_all(format!("{instance}{end}\n").as_bytes()).await?;
         stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await.map(|_| answer)
     };
-    let Ok(Ok(answer)) = timeout(ANSWERS_WITHIN, ask).await else {
-        return Answer::Nothing(AgentLink::Unreachable);
-    };
+    let mut answered = timeout(ANSWERS_WITHIN, ask(ASKS_FOR_RELEASE)).await;
+    if matches!(&answered, Ok(Ok(answer)) if answer.is_empty()) {
+        answered = timeout(ANSWERS_WITHIN, ask("")).await;
+    }
+    let Ok(Ok(answer)) = answered else { return (Answer::Nothing(AgentLink::Unreachable), None) };
+    let (state, release) = answer.split_once('\n').unwrap_or((&answer, ""));
+    (state_in(state), release.trim_end().parse().ok())
+}
+
+fn state_in(answer: &str) -> Answer {
     let percent =
         answer.strip_prefix("up ").and_then(|it| it.trim_end().strip_suffix('%')?.parse().ok());
     match percent {

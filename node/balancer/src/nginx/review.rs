@@ -96,6 +96,7 @@ impl Review<'_> {
             ));
         }
         all.extend(blocks.iter().flat_map(|it| self.beside_include(it, &blocks, upstream)));
+        all.extend(blocks.iter().filter_map(|block| self.in_own_site(block)));
         all.extend(blocks.iter().filter_map(|it| self.beside_small_includes(it)));
         all.extend(users.iter().flat_map(|it| self.uncounted(it)));
         all.extend(users.iter().filter_map(|it| self.without_cookie(it)));
@@ -238,6 +239,23 @@ impl Review<'_> {
         all
     }
 
+    /// Names a header of a person that does not reach the service through baton's site.
+    fn in_own_site(&self, block: &Block<'_>) -> Option<Remark> {
+        block.own.include_of(&self.places.proxy)?;
+        let is_usual = |line: &Directive<'_>| {
+            HEADERS.iter().any(|own| {
+                own.name.eq_ignore_ascii_case(line.word(1)) && own.alike.contains(&line.word(2))
+            })
+        };
+        let is_inherited =
+            |line: &Directive<'_>| !block.own.block.iter().any(|own| std::ptr::eq(own, line));
+        let line = headers(block).into_iter().find(|line| is_inherited(line) && !is_usual(line))?;
+        let directory = self.places.proxy.file_stem().unwrap_or_default().display();
+        let fix =
+            format!("write that line into /etc/nginx/baton-domain/{directory}/headers.location");
+        Some(remark(Effect::Harm, format!("baton's site cancels {line}"), fix))
+    }
+
     /// Names what the includes for the log and the cookie double or cancel.
     fn beside_small_includes(&self, block: &Block<'_>) -> Option<Remark> {
         if let Some(second) = layout::second_cookie(block.own, self.places) {
@@ -246,7 +264,7 @@ impl Review<'_> {
             return Some(remark(Effect::NoCookie, problem, format!("remove {second}")));
         }
         let line = block.own.include_of(&self.places.count)?;
-        if self.layout.logging.in_locations.is_some() && block.own.includes(&self.places.location) {
+        if self.layout.logging.in_locations.is_some() && self.places.leads_from(block.own) {
             let problem = format!("{line} doubles the log in baton's other include");
             return Some(remark(Effect::Overridden, problem, format!("remove {line}")));
         }
@@ -271,7 +289,9 @@ impl Review<'_> {
             intercepts || it.words.iter().any(|it| matches!(*it, "502" | "504"))
         };
         let mut ends = vec![(None, block.clone())];
-        for page in block.in_force("error_page", |_| true).into_iter().filter(applies) {
+        for page in
+            block.in_force("error_page", |line| !is_batons(line.file)).into_iter().filter(applies)
+        {
             let uri = page.word(page.words.len() - 1);
             let inner = uri.starts_with(['/', '@', '$']).then(|| block.ends_of(uri));
             ends.extend(inner.into_iter().flatten().map(|it| (Some(page), it)));
@@ -319,9 +339,8 @@ impl Review<'_> {
 
     /// Names a block that sends users to the group, and gives them no cookie for canaries.
     fn without_cookie(&self, block: &Block<'_>) -> Option<Remark> {
-        let has_cookie = |it: &Directive<'_>| {
-            it.includes(&self.places.location) || it.includes(&self.places.cookie)
-        };
+        let has_cookie =
+            |it: &Directive<'_>| self.places.leads_from(it) || it.includes(&self.places.cookie);
         let could_have =
             self.has_cookie && self.layout.method.is_none() && !self.layout.refuses_cookie;
         let line =

@@ -8,28 +8,38 @@ use baton_protocol::domain::Domain;
 use baton_protocol::id::GroupName;
 
 use super::behind::Health;
-use super::files::{HEAD, Places, is_batons};
+use super::contract::{Contract, Sources};
+use super::files::{HEAD, Places, is_batons, own_upstream};
 use super::program::Program;
 use super::syntax::{self, Directive};
 use crate::domains::challenge::{PATH, WEBROOT};
-use crate::domains::{Site, own_lines};
-
-/// Beginning of the name of a site's file. nginx gives unknown names to its first site, and that must not become baton's.
-pub(super) const FILE_PREFIX: &str = "zz-baton-";
+use crate::domains::{Grant, Pair, Site, own_lines};
+use baton_host::nginx::SITE_PREFIX;
+use baton_host::nginx::own_lines::OwnLines;
+use baton_host::site::Edition;
 
 /// Returns the files of a site, in an order of writing in which each step is a valid configuration.
-pub fn files(group: &GroupName, site: &Site, health: Health) -> Vec<(PathBuf, String)> {
+/// A site of the first edition has no `contract`.
+pub(super) fn files(
+    group: &GroupName,
+    site: &Site,
+    contract: Option<&Contract<'_>>,
+    health: Health,
+) -> Vec<(PathBuf, String)> {
     let Places { location, challenge, .. } = Places::of(group);
     let (own, mut text) = (own_lines(group), HEAD.to_owned());
     let listen = |port: &str| match site.has_ipv6 {
         true => format!("listen {port};\n    listen [::]:{port};"),
         false => format!("listen {port};"),
     };
-    let served = format!(
-        "include {0}/*.conf;\n    location / {{\n        include {1};\n        include {0}/*.location;\n    }}",
-        own.display(),
-        location.display()
-    );
+    let served = contract.map(Contract::served).unwrap_or_else(|| {
+        format!(
+            "include {0}/*.conf;\n    location / {{\n        include {1};\n        include {0}/*.location;\n    }}",
+            own.display(),
+            location.display()
+        )
+    });
+    let head = contract.map(|_| Contract::plain_head() + "\n    ").unwrap_or_default();
     if let Some(behind) = &site.behind {
         let (listen, lines) = (
             listen(&format!("{} default_server", behind.port)),
@@ -40,6 +50,28 @@ pub fn files(group: &GroupName, site: &Site, health: Health) -> Vec<(PathBuf, St
             format!("{text}server {{\n    {listen}\n    {lines}\n    {served}\n}}\n"),
         )];
     }
+    let (port, http2) = match site.has_http2_directive {
+        true => ("443 ssl", "http2 on;\n    "),
+        false => ("443 ssl http2", ""),
+    };
+    let tls = |(pair, checksum): &(Pair, String)| {
+        let (chain, key) = (pair.chain.display(), pair.key.display());
+        format!(
+            "{http2}ssl_certificate {chain}; # {checksum}\n    ssl_certificate_key {key};\n    ssl_protocols TLSv1.2 TLSv1.3;\n    "
+        )
+    };
+    let mut certificates = site.domains.iter().filter_map(|(_, certificate)| certificate.as_ref());
+    if let Some(certificate) = certificates.next().filter(|_| contract.is_some()) {
+        // Without `default_server`, a person's site keeps that role, also one that is added later. A client that names no site in
+        // its handshake still reaches the right one by its header Host.
+        let _ = writeln!(
+            text,
+            "# The first site of a port gets the unknown names.\nserver {{\n    {}\n    server_name \"~^unknown-to-{}$\";\n    {}{head}return 421;\n}}",
+            listen(port),
+            group,
+            tls(certificate)
+        );
+    }
     let mut server = |listen: &str, domain: &Domain, lines: &str| {
         let _ = writeln!(
             text,
@@ -48,22 +80,17 @@ pub fn files(group: &GroupName, site: &Site, health: Health) -> Vec<(PathBuf, St
         );
     };
     for (domain, certificate) in &site.domains {
-        let Some((pair, checksum)) = certificate else {
+        let Some(certificate) = certificate else {
             server(&listen("80"), domain, &served);
             continue;
         };
-        let (port, http2) = if site.has_http2_directive {
-            ("443 ssl", "http2 on;\n    ")
-        } else {
-            ("443 ssl http2", "")
-        };
-        let (chain, key) = (pair.chain.display(), pair.key.display());
-        let lines = format!(
-            "{http2}ssl_certificate {chain}; # {checksum}\n    ssl_certificate_key {key};\n    ssl_protocols TLSv1.2 TLSv1.3;\n    {served}"
-        );
         // After a 301, a client would repeat a POST as a GET.
-        server(&listen("80"), domain, "location / { return 308 https://$host$request_uri; }");
-        server(&listen(port), domain, &lines);
+        server(
+            &listen("80"),
+            domain,
+            &format!("{head}location / {{ return 308 https://$host$request_uri; }}"),
+        );
+        server(&listen(port), domain, &(tls(certificate) + &served));
     }
     let others = format!("challenges-of-baton-{group}");
     // nginx needs a server in each upstream, also in one that is never asked.
@@ -89,6 +116,23 @@ pub fn files(group: &GroupName, site: &Site, health: Health) -> Vec<(PathBuf, St
     vec![(challenge, passing), (site.file.clone(), text)]
 }
 
+/// Returns the blocks `server` that a grant leads to, for its first domain and with a certificate. Blocks.
+pub fn preview(group: &GroupName, grant: &Grant) -> String {
+    let with_certificate = |domain: &Domain| {
+        let [pair, _] = grant.pairs(group, domain);
+        (domain.clone(), Some((pair, "its checksum".to_owned())))
+    };
+    let domains = Vec::from_iter(grant.domains.names.first().map(with_certificate));
+    let site = Site { domains, behind: grant.behind.clone(), ..Site::empty(grant) };
+    let (upstream, own, sources) =
+        (own_upstream(group), OwnLines::read(&own_lines(group)), Sources::new());
+    let contract = (grant.edition == Edition::Second)
+        .then(|| Contract::of(group, &upstream, &site, &own, &sources));
+    let text =
+        files(group, &site, contract.as_ref(), Health::default()).pop().unwrap_or_default().1;
+    text.split("\nupstream ").next().unwrap_or_default().trim_start_matches(HEAD).to_owned()
+}
+
 /// Returns whether the installed nginx has the directive `http2`.
 pub fn has_http2_directive() -> bool {
     Program::find().is_ok_and(|it| it.version().is_some_and(|it| it >= vec![1, 25, 1]))
@@ -110,7 +154,7 @@ impl Survey {
     /// Returns the survey of the nginx that Debian installs.
     pub fn of_package(group: &GroupName) -> Self {
         Self {
-            file: format!("/etc/nginx/sites-enabled/{FILE_PREFIX}{group}.conf").into(),
+            file: format!("/etc/nginx/sites-enabled/{SITE_PREFIX}{group}.conf").into(),
             notes: Vec::new(),
             has_name_size: false,
             ports: Vec::new(),

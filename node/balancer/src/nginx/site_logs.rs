@@ -39,7 +39,7 @@ impl Logging {
         let users = Vec::from_iter(
             Block::all(config)
                 .into_iter()
-                .filter(|it| it.own.includes(&places.location) && !is_off(it.own)),
+                .filter(|it| places.leads_from(it.own) && !is_off(it.own)),
         );
         if users.iter().all(|it| plain.counts(it, places)) {
             return plain;
@@ -54,8 +54,9 @@ impl Logging {
         places: &Places,
     ) -> Option<&'a Directive<'a>> {
         block.outwards().find(|it| {
-            let is_other =
-                |log: &Directive<'_>| log.file != places.location && log.file != places.http;
+            let is_other = |log: &Directive<'_>| {
+                ![&places.location, &places.proxy, &places.http].iter().any(|own| log.file == *own)
+            };
             self.is_in(it, places) || it.all("access_log").any(is_other)
         })
     }
@@ -67,7 +68,7 @@ impl Logging {
 
     fn is_in(&self, block: &Directive<'_>, places: &Places) -> bool {
         (self.is_in_http && block.word(0) == "http")
-            || (self.in_locations.is_some() && block.includes(&places.location))
+            || (self.in_locations.is_some() && places.leads_from(block))
             || block.includes(&places.count)
     }
 }

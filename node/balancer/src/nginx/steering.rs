@@ -55,8 +55,8 @@ pub(super) fn test_or_renew(
     data_dir: &Path,
 ) -> Result<Texts, String> {
     program.test().or_else(|why| {
-        // nginx names the file of a mistake, except for a variable that nothing defines.
-        if !why.contains("baton") && !why.ends_with(" variable") {
+        // nginx names the file of a mistake, except for a variable that nothing defines, and for buffers that do not fit each other.
+        if !why.contains("baton") && !why.ends_with(" variable") && !why.contains("\"proxy_") {
             return Err(why);
         }
         let _lock = mandate::lock(data_dir).map_err(|error| error.to_string())?;
@@ -118,10 +118,15 @@ impl Steering {
         }
         // A person's mistake must hold up the next permit, and not only the next drain.
         if is_reloaded || self.tested.iter().any(|(path, changed)| *changed != changed_at(path)) {
-            let texts = test_or_renew(program, &self.groups, &self.data_dir)?;
+            // After a renewal, the person's reload has failed, and a group must not write the refused files again.
+            let tested = program.test();
+            let is_refused = tested.is_err();
+            let texts = tested.or_else(|_| test_or_renew(program, &self.groups, &self.data_dir))?;
+            self.needs_reload |= is_refused;
             let paths = texts.iter().flat_map(|(file, _)| [file.clone(), file.with_file_name("")]);
+            let paths = paths.chain(self.groups.iter().map(Group::own_directory));
             self.tested = paths.map(|path| (path.clone(), changed_at(&path))).collect();
-            if is_reloaded {
+            if is_reloaded || is_refused {
                 *pid_file = program.pid_file(&texts);
                 self.groups.iter_mut().for_each(|it| it.read_layout(program, &texts));
             }

@@ -245,9 +245,27 @@ fn a_later_daemon_reads_the_servers_back() {
             servers: &servers,
             site: None,
             health: super::Health::default(),
+            own: &Default::default(),
+            sources: &Default::default(),
         };
         assert_eq!(servers_in(&files.servers()), servers);
     }
+}
+
+#[test]
+fn only_a_file_that_the_other_release_has_excuses_a_404() {
+    let counted = |second: u16| {
+        let line = format!(
+            "10.0.0.1:80 : 10.0.0.2:80|404 : {second} |-|-|{second}|other-release-0-of-x|GET /a.css"
+        );
+        Vec::from_iter(
+            log::counts(&line, "x")
+                .into_iter()
+                .map(|(at, ended)| (at.to_string(), ended.count.refused)),
+        )
+    };
+    assert_eq!(counted(200), [("10.0.0.2:80".to_owned(), 0)]);
+    assert_eq!(counted(404), [("10.0.0.1:80".to_owned(), 1)]);
 }
 
 #[test]

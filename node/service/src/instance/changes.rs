@@ -7,6 +7,7 @@ use baton_protocol::fleet::proxies;
 use baton_protocol::id::{ReleaseId, RevisionId};
 
 use super::Service;
+use crate::launch::Launch;
 use crate::leaving::Leaving;
 use crate::memory;
 use crate::offer::{record_start, started_with};
@@ -89,6 +90,20 @@ impl<S: Supervisor> Service<S> {
         if names != self.overrides {
             self.overrides.clone_from(&names);
             self.tell(ServiceEvent::Overrides(names)).await;
+        }
+    }
+
+    /// Lets the site in nginx follow the balancers and a person's own lines.
+    pub(super) async fn keep_site(&self) {
+        let launcher = &self.setup.launcher;
+        // After a failed switch, the directory still shows the release before.
+        let is_shown = |launch: &&Launch| {
+            launcher.config.site.is_some() && launcher.directory().shows(launch.release)
+        };
+        if let Some(launch) = self.running.as_ref().filter(is_shown)
+            && let Err(error) = launcher.keep_site(&self.setup.dir, launch).await
+        {
+            tracing::warn!(group = %self.setup.group, error, "the site in nginx is not up to date");
         }
     }
 

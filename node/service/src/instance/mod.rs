@@ -166,6 +166,7 @@ async fn run<S: Supervisor>(
     comparisons.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut offers = service.setup.launcher.offer.changes();
     loop {
+        service.tell_release();
         tokio::select! {
             () = shutdown.cancelled() => return service.shut_down().await,
             action = actions.recv() => match action {
@@ -178,8 +179,8 @@ async fn run<S: Supervisor>(
                 service.probe_at = Instant::now() + service.ask();
             }
             _ = counts.tick(), if service.arrivals.is_some() => service.count().await,
-            Ok(()) = offers.changed() => service.compare_settings().await,
-            _ = comparisons.tick() => { service.compare_settings().await; service.check_overrides().await; service.check_memory().await; service.check_leaving().await; }
+            Ok(()) = offers.changed() => { service.compare_settings().await; service.keep_site().await; }
+            _ = comparisons.tick() => { service.compare_settings().await; service.check_overrides().await; service.check_memory().await; service.check_leaving().await; service.keep_site().await; }
         }
     }
 }

@@ -38,6 +38,15 @@ impl<S: Supervisor> Service<S> {
         }
     }
 
+    /// Tells the balancer which release runs, so that it can ask the right instance for the files of a page.
+    pub(super) fn tell_release(&self) {
+        if let Some((agent_check, running)) =
+            self.setup.agent_check.as_ref().zip(self.running.as_ref())
+        {
+            agent_check.set_release(self.setup.launcher.balanced_as(), running.release);
+        }
+    }
+
     pub(super) async fn count(&mut self) {
         let clients = self.clients(drain::established).await;
         if let (Some(clients), Some(arrivals)) = (clients, &mut self.arrivals) {

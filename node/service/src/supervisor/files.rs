@@ -114,6 +114,7 @@ impl<S: Supervisor> FilesSupervisor<S> {
         Access::Private
             .directory(&self.dir)
             .map_err(|it| format!("{}: {it}", self.dir.display()))?;
+        self.launcher.prepare_site(&self.dir, &launch, self.linked()).await?;
         let due = self.dir.join(RELOAD_DUE);
         write_atomically(&due, b"").map_err(|it| it.to_string())?;
         let (launcher, directory) = (self.launcher.clone(), self.launcher.directory_for(&launch));

@@ -78,6 +78,11 @@ pub(super) struct Rule {
     pub interval: Option<String>,
     pub deadline: Option<String>,
 
+    /// Keys of `[files]`.
+    pub root: Option<String>,
+    pub closed: Vec<String>,
+    pub fallback: Option<String>,
+
     pub assets: Vec<String>,
     pub writable: Vec<String>,
     pub exclude: Vec<String>,

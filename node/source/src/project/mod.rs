@@ -119,6 +119,7 @@ pub fn propose(
             proposal.prefer(&declared, &candidates);
             let ignored = WorkingCopy::of(&project.0).and_then(|it| it.ignored());
             proposal.exclude_ignored(&ignored.map_err(|it| refused(it.to_string()))?);
+            proposal.close_denied(&project.0);
             proposal.choose_versions(&project, &candidates);
             if let Some(member) = &project.1 {
                 proposal.move_to_top(

@@ -1,14 +1,17 @@
 //! Proposed `baton.toml`, with the lines for `node.toml` and what a person must check.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use baton_protocol::baton_toml::runtime::Tool;
+use baton_protocol::baton_toml::site::{CLOSED_MAX, closes};
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
 
 use super::declared::Build;
 use super::knowledge::{Kind, Rule};
+use crate::contents::Contents;
+use crate::htaccess;
 
 /// Paths that no release needs: secrets, logs and the settings of editors. Names without a slash count at any depth.
 const ALWAYS_EXCLUDED: [&str; 7] =
@@ -80,6 +83,8 @@ impl Proposal {
         for (to, from) in [
             (&mut all.name, &rule.name),
             (&mut all.output, &rule.output),
+            (&mut all.root, &rule.root),
+            (&mut all.fallback, &rule.fallback),
             (&mut all.run, &rule.run),
             (&mut all.port, &rule.port),
             (&mut all.probe, &rule.probe),
@@ -97,6 +102,7 @@ impl Proposal {
             (&mut all.install_from, &rule.install_from),
             (&mut all.packages, &rule.packages),
             (&mut all.build_packages, &rule.build_packages),
+            (&mut all.closed, &rule.closed),
             (&mut all.assets, &rule.assets),
             (&mut all.writable, &rule.writable),
             (&mut all.exclude, &rule.exclude),
@@ -167,6 +173,42 @@ impl Proposal {
             ));
             self.all.exclude.extend(left);
         }
+    }
+
+    /// Closes what the `.htaccess` files of a PHP project close for Apache.
+    pub(super) fn close_denied(&mut self, directory: &Path) {
+        if self.kind() != Kind::Files || self.all.user.is_none() {
+            return;
+        }
+        let excluded = matcher(&self.excluded());
+        let mut files = Contents::all_of(directory).files;
+        files.retain(|file| !excluded.matched_path_or_any_parents(file, false).is_ignore());
+        let (mut denied, all) = (htaccess::denied(directory, &files), &mut self.all);
+        let has_index = |root: &&str| directory.join(root).join("index.php").is_file();
+        let root = all
+            .root
+            .as_deref()
+            .or_else(|| ["public", "webroot", "web"].into_iter().find(has_index));
+        // Beside the root, only what the top of the project closes is worth a line: it holds again after a rollback to a wider root.
+        denied.retain(|path| {
+            root.is_none_or(|root| {
+                !closes(path, root)
+                    && (path.starts_with(&format!("{root}/"))
+                        || !path.contains('/') && all.root.is_some())
+            }) && !all.closed.iter().any(|entry| closes(entry, path))
+        });
+        denied.sort_by_key(|path| path.matches('/').count());
+        let room = CLOSED_MAX.saturating_sub(all.closed.len());
+        if denied.len() > room {
+            all.warns.push(format!(
+                ".htaccess closes {} paths, and closed under [files] has room for {room}. Replace some by patterns, such as **/*.txt. baton deploy names the others",
+                denied.len()
+            ));
+        }
+        if !denied.is_empty() {
+            all.assumes.push("no visitor needs the paths of closed under [files], which are those that .htaccess denies".to_owned());
+        }
+        all.closed.extend(denied.into_iter().take(room));
     }
 
     fn excluded(&self) -> Vec<String> {
@@ -342,7 +384,15 @@ impl Proposal {
             (self.kind() == Kind::Image && !run.is_empty()).then(|| run.clone().into());
         let (section, service) = match self.kind() {
             Kind::Process => ("run", run),
-            Kind::Files => ("files", table([env])),
+            Kind::Files => (
+                "files",
+                table([
+                    ("root", all.root.as_ref().map(value)),
+                    ("closed", Some(list(&all.closed))),
+                    ("fallback", all.fallback.as_ref().map(value)),
+                    env,
+                ]),
+            ),
             Kind::Image => (
                 "container",
                 table([(

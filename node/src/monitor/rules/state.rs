@@ -1,6 +1,7 @@
 //! Rules that need only the state of the mesh. `baton status`, `baton doctor`, the web page and the metrics all run them.
 
 use baton_protocol::fleet::health::AlarmKind;
+use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::limits::REASON_BYTES_MAX;
 use baton_protocol::text::shorten;
 
@@ -27,6 +28,7 @@ pub(super) fn judge(status: &Status) -> Vec<Judgment> {
         notices.of_users(group);
         notices.of_servers(status, group);
         notices.of_balancers(status, group);
+        notices.of_old_sites(group);
         notices.of_group(group);
         group.last_rollout.iter().for_each(|rollout| notices.of_rollout(group, rollout));
     }
@@ -246,6 +248,37 @@ impl Notices {
             front.certificates.iter().filter_map(|it| Some((&it.balancer, it.problem.as_ref()?)));
         for (balancer, problem) in troubles.take(NAMED_MAX) {
             self.symptom("certificates", &format!("{name}: on {balancer}, {problem}"), STATUS, &[]);
+        }
+    }
+
+    fn of_old_sites(&mut self, group: &GroupView) {
+        let (name, settings) = (&group.name, &group.settings);
+        if group.front.old_sites.is_empty() {
+            return;
+        }
+        let options = [
+            settings
+                .kind
+                .filter(|kind| kind.is_site())
+                .map(|kind| format!(" --kind {}", kind.name())),
+            settings.domains.names.first().map(|domain| format!(" --domain {domain}")),
+            settings.behind.as_ref().map(|behind| format!(" --behind {}", behind.in_words())),
+        ];
+        let text = |harm: &str| {
+            format!(
+                "{name}: the site in nginx on {} is that of baton 0.5, {harm}. To see the difference and update it: baton group create {name}{}",
+                named(&group.front.old_sites),
+                String::from_iter(options.iter().flatten().map(String::as_str))
+            )
+        };
+        match settings.kind {
+            Some(GroupKind::Php) => self.symptom(
+                "balancer",
+                &text("with which an uploaded script can run"),
+                STATUS,
+                &[],
+            ),
+            _ => self.advice(text("with the limits of nginx's defaults")),
         }
     }
 

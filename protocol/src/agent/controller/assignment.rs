@@ -44,6 +44,8 @@ pub struct Assignment {
     pub may_be_down: bool,
     /// Whether the node's configuration has hooks that change the traffic to the service. The log does not know this.
     pub has_hooks: bool,
+    /// Whether a request for a page's file can reach another release, and no site of baton then asks the right one.
+    pub mixes_files: bool,
     /// Whether the node's configuration gives the service a port, at which its connections can be counted.
     pub has_port: bool,
     /// Paths of `persist` that the node reports.

@@ -291,8 +291,14 @@ impl ServiceController {
         let instance = if slot == self.active.slot { &self.active } else { &self.spare };
         let named = instance.spec(at.library).and_then(|it| it.ready.pages.as_deref());
         let has_balancer = self.assignment.watched;
-        let verdict =
-            Comparison { before, named: named.unwrap_or_default(), has_balancer }.judge(tour);
+        let comparison = Comparison { before, named: named.unwrap_or_default(), has_balancer };
+        let mut verdict = comparison.judge(tour);
+        if let Some(spec) = instance.spec(at.library)
+            && self.assignment.mixes_files
+            && spec.assets.is_empty()
+        {
+            verdict.warnings.splice(..0, comparison.renamed_file(tour, spec.container.is_some()));
+        }
         if verdict.faults.is_empty() {
             let warnings = told(&verdict.warnings);
             self.visits.warnings = self.assignment.last_rollout.map(|it| (it, warnings));

@@ -56,6 +56,28 @@ impl Comparison<'_> {
         verdict
     }
 
+    /// Warns of a style sheet or a script whose name has changed. While both releases serve, each lacks a file of the other's pages.
+    pub fn renamed_file(self, tour: &Tour, is_image: bool) -> Option<String> {
+        let only_in = |one: &'_ Tour, other: &Tour| {
+            let is_needed = |stop: &&Stop| {
+                matches!(stop.kind, Kind::Style | Kind::Script) && stop.answer.works()
+            };
+            one.stops
+                .iter()
+                .filter(is_needed)
+                .find(|stop| other.find(&stop.path).is_none())
+                .cloned()
+        };
+        let (before, cure) = (self.before?, "let baton write the site, with --domain");
+        let (_, new) = (only_in(before, tour)?, only_in(tour, before)?);
+        let assets =
+            if is_image { "" } else { "name their directory under `assets` in baton.toml, or " };
+        Some(format!(
+            "pages can lack their files during a rollout, because names change. To prevent that, {assets}{cure}. New is {}",
+            new.path
+        ))
+    }
+
     fn page(self, stop: &Stop, tour: &Tour) -> Option<Finding> {
         if stop.answer.works() {
             return None;
@@ -134,6 +156,15 @@ mod tests {
             Stop { path: path.to_owned(), kind, answer, led_to: None, has_validator: false }
         };
         Tour { stops: words.split_whitespace().map(stop).collect(), output: String::new() }
+    }
+
+    #[test]
+    fn a_renamed_style_sheet_is_named_and_a_further_one_is_not() {
+        let old = tour("/=200 /1.css=200");
+        let comparison = Comparison { before: Some(&old), named: &[], has_balancer: true };
+        let warning = comparison.renamed_file(&tour("/=200 /2.css=200"), false).unwrap();
+        assert!(warning.contains("`assets`") && warning.ends_with("/2.css"), "{warning}");
+        assert_eq!(comparison.renamed_file(&tour("/=200 /1.css=200 /2.css=200"), false), None);
     }
 
     #[test]

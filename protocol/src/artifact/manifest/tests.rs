@@ -63,6 +63,7 @@ fn sample() -> Manifest {
         writable: Vec::new(),
         has_workers_beside_files: false,
         has_runtime: false,
+        site: Default::default(),
         jobs: Vec::new(),
     };
     let entries = vec![
@@ -91,6 +92,7 @@ fn header_of(manifest: &Manifest) -> Header {
         files: manifest.files(),
         ready_path: None,
         is_grpc: false,
+        closed: Vec::new(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,

@@ -39,6 +39,7 @@ impl ServiceSpec {
         self.check_files()?;
         self.check_jobs()?;
         self.check_writable()?;
+        self.site.check(&self.writable)?;
         self.ready.question.check()?;
         self.check_pages()?;
         let workers = self.workers.values().map(|run| ("worker.stop_timeout", run.stop_timeout));

@@ -130,6 +130,9 @@ pub enum SpecError {
         /// The fault of the path.
         problem: &'static str,
     },
+    /// A value under `[files]` is refused.
+    #[error(transparent)]
+    Site(#[from] crate::baton_toml::site::RuleError),
     /// There are too many tasks.
     #[error("{0} tasks: at most {TASKS_MAX} are allowed in one release")]
     TooManyTasks(usize),

@@ -22,6 +22,7 @@ use super::job::{JobSpec, JobTitle};
 use super::question::HttpQuestion;
 use super::runtime::{self, Runtime};
 use super::service::{DRAIN_TIMEOUT, Drain, OnTimeout, Probe, Readiness, Run, ServiceSpec};
+use super::site::SiteRules;
 use super::task::{TaskSpec, TaskTime, TaskTitle};
 use super::{duration, keys, template};
 use crate::artifact::path::SafePath;
@@ -103,6 +104,10 @@ struct RawFile {
 struct RawFiles {
     #[serde(default, deserialize_with = "values::variables")]
     env: BTreeMap<String, String>,
+    root: Option<String>,
+    #[serde(default, deserialize_with = "values::paths")]
+    closed: Vec<String>,
+    fallback: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -213,7 +218,7 @@ const SECTIONS: [(&str, &[&str]); 11] = [
         ],
     ),
     ("run", &["command", "env", "stop_signal", "stop_timeout"]),
-    ("files", &["env"]),
+    ("files", &["root", "closed", "fallback", "env"]),
     (
         "ready",
         &[
@@ -385,6 +390,9 @@ fn spec_of(raw: RawFile) -> Result<ServiceSpec, SpecError> {
         return Err(SpecError::NoCommand);
     }
     let mut run = raw.run.map_or(Ok(Run::by_unit()), run_of)?;
+    let site = raw.files.as_ref().map(|files| {
+        SiteRules::written(files.root.as_deref(), &files.closed, files.fallback.as_deref())
+    });
     run.env.extend(raw.files.into_iter().flat_map(|files| files.env));
     let assets = raw.assets.into_iter().map(|text| directory(text).map_err(SpecError::Assets));
     let outside = |path| SpecError::Writable {
@@ -404,6 +412,7 @@ fn spec_of(raw: RawFile) -> Result<ServiceSpec, SpecError> {
         container: raw.container,
         is_files,
         has_runtime: false,
+        site: site.unwrap_or_default(),
         jobs: jobs_of(raw.job)?,
     };
     // Nodes have the same default. It stays in the manifest, so that the same files give the same release as ever.

@@ -163,3 +163,17 @@ pub(super) fn signal_of(raw: RawSignal) -> Result<i32, SpecError> {
     };
     number.filter(|number| (1..=64).contains(number)).ok_or(SpecError::Signal(said))
 }
+
+/// Reads a list of paths. People also write a single one without brackets.
+pub(super) fn paths<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "invalid type: write paths such as [\"vendor\", \"*.sql\"]")]
+    enum Paths {
+        One(String),
+        Several(Vec<String>),
+    }
+    Paths::deserialize(input).map(|paths| match paths {
+        Paths::One(path) => vec![path],
+        Paths::Several(paths) => paths,
+    })
+}

@@ -11,7 +11,7 @@ use crate::fleet::settings::definition::{Definition, DefinitionOrder};
 use crate::fleet::task::TaskOutcome;
 
 impl Mesh {
-    fn at_sixth_level(count: u8) -> Self {
+    pub(crate) fn at_sixth_level(count: u8) -> Self {
         let mut mesh = Self::new(count, "1");
         mesh.ok(1, Command::RaiseLevel(Rise { level: Level::SIXTH, person: None }));
         mesh
@@ -124,6 +124,16 @@ fn the_forms_of_the_sixth_level_are_pinned() {
     let NewRollout { group, expected, person, .. } = mesh.same_deployment();
     mesh.ok(1, Command::Restart { group, expected, person, only: Some(node(2)) });
     values.push(("Fleet", codec::encode(&mesh.fleet)));
+    let file = "[files]\nroot = 'www'\nclosed = ['www/a']\nfallback = 'b.html'";
+    let spec = crate::baton_toml::service::parse(file).unwrap().spec.unwrap();
+    let closing = mesh.register_changed(9, |header| header.closed = spec.site.closed.clone());
+    let report = crate::agent::report::Report {
+        old_sites: [mesh.group.clone()].into(),
+        ..Default::default()
+    };
+    values.push(("ServiceSpec", codec::encode(&spec)));
+    values.push(("Header", codec::encode(&mesh.fleet.releases()[&closing].header)));
+    values.push(("Report", codec::encode(&report)));
     assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::SIXTH));
     crate::golden::holds("sixth.txt", include_str!("../../../golden/sixth.txt"), &values);
 }

@@ -33,6 +33,7 @@ pub(super) fn release(service: &str, sequence: u64, pieces: usize) -> SignedHead
         files: 1,
         ready_path: None,
         is_grpc: false,
+        closed: Vec::new(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,

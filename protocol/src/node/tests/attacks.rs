@@ -96,6 +96,7 @@ pub(super) fn release(root: u8) -> SignedHeader {
         files: 1,
         ready_path: None,
         is_grpc: false,
+        closed: Vec::new(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,

@@ -54,9 +54,10 @@ pub(crate) fn put_project(lab: &Lab) {
         ("load", "0.1"),
         (".dockerignore", "notes\n"),
         ("notes", "own"),
+        // BusyBox closes the connection after a script. Unless the answer says so, nginx may send the next request there.
         (
             "cgi-bin/page",
-            "#!/bin/sh\nhead -c ${CONTENT_LENGTH:-0} >/dev/null; printf 'Content-Length: 2\\r\\n\\r\\nok'",
+            "#!/bin/sh\nhead -c ${CONTENT_LENGTH:-0} >/dev/null; printf 'Connection: close\\r\\nContent-Length: 2\\r\\n\\r\\nok'",
         ),
     ];
     files.into_iter().for_each(|(path, text)| lab["laptop"].put_in_project(path, text));

@@ -50,7 +50,7 @@ fn web_servers(lab: &Lab) -> &[Server] {
 }
 
 /// Runs a script in an empty directory of this machine, and copies the files that it has fetched to a server.
-fn fetch(server: &Server, script: &str, to: &str) {
+pub(crate) fn fetch(server: &Server, script: &str, to: &str) {
     let directory = tempfile::tempdir().unwrap();
     let script = format!("mkdir files && cd files && {script} && tar -cf ../files.tar .");
     run(Command::new("sh").args(["-c", &script]).current_dir(&directory)).code(0);

@@ -1,4 +1,5 @@
-//! The admin of Django, with neither `SECURE_PROXY_SSL_HEADER` nor `CSRF_TRUSTED_ORIGINS`.
+//! The admin of Django, with neither `SECURE_PROXY_SSL_HEADER` nor `CSRF_TRUSTED_ORIGINS`. The update changes a style sheet and a
+//! script, whose names WhiteNoise takes from their content.
 
 use baton_tests::browser::Action::{Attach, Click, Download, Fill, Open, See};
 use baton_tests::lab::Lab;
@@ -14,7 +15,14 @@ const PROJECT: &str = r#"set -e
 for wheel in /srv/wheels/*-any.whl; do python3 -m zipfile -e $wheel $(python3 -m site --user-site); done
 python3 -m django startproject shop . && python3 manage.py startapp notes
 echo 'class Note(models.Model): title = models.CharField(max_length=80); file = models.FileField()' >>notes/models.py
-echo 'from .models import Note; admin.site.register(Note)' >>notes/admin.py
+cat >>notes/admin.py <<END
+from .models import Note
+@admin.register(Note)
+class NoteAdmin(admin.ModelAdmin):
+    class Media:
+        css, js = {"all": ["note.css"]}, ["note.js"]
+END
+mkdir notes/static && echo 'p { order: 1 }' >notes/static/note.css && echo 'console.log(1)' >notes/static/note.js
 echo 'INSTALLED_APPS += ["notes"]' >>shop/settings.py
 python3 manage.py makemigrations && rm -f db.sqlite3
 sed -i 's/^DEBUG = .*/DEBUG = False/; s/^ALLOWED_HOSTS = .*/ALLOWED_HOSTS = ["shop.example"]/' shop/settings.py
@@ -25,6 +33,7 @@ DATABASES["default"] = {"ENGINE": "django.db.backends.postgresql", "HOST": "lapt
 MIDDLEWARE.insert(1, "whitenoise.middleware.WhiteNoiseMiddleware")
 CSRF_COOKIE_SECURE = SESSION_COOKIE_SECURE = True
 STATIC_ROOT = BASE_DIR / "staticfiles"
+STATICFILES_STORAGE = "whitenoise.storage.CompressedManifestStaticFilesStorage"
 MEDIA_ROOT = BASE_DIR / "media"
 MEDIA_URL = "media/"
 END
@@ -51,13 +60,13 @@ fn the_admin_of_django_works_through_an_update_and_a_rollback() {
         project,
         after_new: "grep -x 'python = \"3.13\"' baton.toml",
         after_deploy: "baton run -- env DJANGO_SUPERUSER_PASSWORD=pw venv/bin/python manage.py createsuperuser --noinput --username ann --email ann@shop.example",
-        uploads: "media",
+        uploads: Some("media"),
         first: &[
             Open("/"), Fill("#id_username", "ann"), Fill("#id_password", "pw"), Click("[type=submit]"), See("Site administration"),
             Open("/admin/notes/note/add/"), Fill("#id_title", "cat"), Attach("#id_file"), Click("[name=_continue]"), See("was added successfully"),
         ],
         round: &[Download(".file-upload a"), Fill("#id_title", "dog"), Click("[name=_continue]"), See("was changed successfully")],
-        update: ("echo 'admin.site.site_header = \"second edition\"' >>notes/admin.py", "/admin/login/"),
+        update: ("sed -i s/1/2/ notes/static/* && echo 'admin.site.site_header = \"second edition\"' >>notes/admin.py", "/admin/login/"),
     }
     .take();
 }

@@ -2,6 +2,7 @@
 //! default settings. A browser uses each one through an update and a rollback.
 
 mod django;
+mod next;
 mod wordpress;
 
 use baton_tests::browser::{Action, Browser};
@@ -20,11 +21,13 @@ const DOMAIN: &str = "shop.example";
 enum Database {
     Postgres,
     Maria,
+    None,
 }
 
 impl Database {
     fn start(self, lab: &Lab) {
         lab[LAPTOP].output(match self {
+            Self::None => return,
             Self::Postgres => r#"set -e; cd /etc/postgresql/*/main; echo "listen_addresses = '*'" >>postgresql.conf; echo 'host shop shop samenet password' >>pg_hba.conf
                 systemctl start postgresql; runuser -u postgres -- psql -c "create user shop password 'of-database'" -c 'create database shop owner shop'"#,
             // InnoDB does not start on the overlay that is the disk of a server.
@@ -45,7 +48,7 @@ struct Journey {
     after_new: &'static str,
     after_deploy: &'static str,
     /// Directory that the servers share.
-    uploads: &'static str,
+    uploads: Option<&'static str>,
     /// Login and upload.
     first: &'static [Action],
     /// Actions that are repeated until the end.
@@ -109,10 +112,9 @@ impl Journey {
         import.follow(lab, 0);
         deploy.follow(lab, 0);
         // The user of the service can have another id on each server. NFS would map them to one.
-        let place = format!("/var/lib/baton-groups/web/{}", self.uploads);
-        for server in ["web1", "web2"] {
-            lab[server]
-                .output(&format!("chmod 777 /mnt/shared && mount --bind /mnt/shared {place}"));
+        for (server, uploads) in ["web1", "web2"].into_iter().zip(self.uploads.into_iter().cycle())
+        {
+            lab[server].output(&format!("chmod 777 /mnt/shared && mount --bind /mnt/shared /var/lib/baton-groups/web/{uploads}"));
         }
         typed(lab, self.after_deploy, 0);
     }

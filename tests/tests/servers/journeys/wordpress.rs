@@ -39,7 +39,7 @@ fn wordpress_works_through_an_update_and_a_rollback() {
         after_new: "echo 'status = [200, 302]' >>baton.toml",
         after_deploy: "sed -i '$d' baton.toml && curl -sSf https://shop.example/wp-admin/install.php?step=2 \
             -d 'weblog_title=Shop&user_name=ann&admin_password=pw&admin_password2=pw&pw_weak=on&admin_email=ann@shop.example' | grep Success",
-        uploads: "wp-content/uploads",
+        uploads: Some("wp-content/uploads"),
         first: &[
             Open("/wp-admin/media-new.php?browser-uploader"), Fill("#user_login", "ann"), Fill("#user_pass", "pw"), Click("#wp-submit"),
             See("Upload New Media"), Attach("#async-upload"), Click("#html-upload"), See("Media Library"),

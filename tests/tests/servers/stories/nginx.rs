@@ -1,11 +1,13 @@
 //! The README's setup, made by the last released package, goes to the present one and back while it has users.
 
 use baton_tests::client::Client;
-use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;
+use baton_tests::lab::{Lab, System};
 use baton_tests::package::debian_package;
 use baton_tests::released;
 
+use crate::contract::{CERTIFICATE, name_sites};
+use crate::groups::typed;
 use crate::shop::assert_none_failed;
 
 const SERVICE: &str = r#"
@@ -54,4 +56,68 @@ fn the_setup_of_the_readme_is_upgraded_and_taken_back_without_a_failed_request()
     assert_none_failed(users);
     let logged: u64 = lb1.output("wc -l </var/log/nginx/access.log").parse().unwrap();
     assert!(logged >= sent, "nginx's own log has {logged} of {sent} requests");
+}
+
+#[test]
+fn the_command_that_status_names_updates_the_sites_of_0_5_0_and_keeps_own_lines() {
+    let Some(lab) = Lab::start_with(System::Applications, ["web1", "lb1", LAPTOP]) else { return };
+    let (old, web1, lb1) = (released::package(), &lab["web1"], &lab["lb1"]);
+    [web1, lb1].into_iter().for_each(|server| server.install_package(&old));
+    let laptop = lab.set_up_laptop(&old);
+    name_sites(&lab);
+    laptop.put_in_project(
+        "baton.toml",
+        "service = 'shop'\nready.http = 'http://127.0.0.1:${port}/'\n[files]\n",
+    );
+    laptop.put_in_project(
+        "index.php",
+        "<?php if ($_GET) header('Link: ' . str_repeat('x', 9000)); echo $_SERVER['REMOTE_ADDR'];",
+    );
+    let create = format!(
+        "baton group create web --kind php --servers web1 --port 8000 --persist uploads --balancer lb1 --domain shop.example {CERTIFICATE} --yes"
+    );
+    typed(
+        &lab,
+        &format!(
+            "baton init acme --with dev@web1 --witness dev@lb1 && {create} && baton group set web --min-healthy 1s && baton deploy"
+        ),
+        0,
+    );
+    web1.put_file("/var/lib/baton-groups/web/uploads/shell.php", "<?php echo 6 * 7;");
+    web1.put_file(
+        "/etc/nginx/baton-site/web/own.conf",
+        "fastcgi_read_timeout 5m; large_client_header_buffers 4 16k; location = /a { return 204; }",
+    );
+    lb1.put_file(
+        "/etc/nginx/baton-domain/web/own.conf",
+        "proxy_read_timeout 1h; underscores_in_headers on; add_header X-Own kept;",
+    );
+    [web1, lb1].into_iter().for_each(|server| _ = server.output("systemctl reload nginx"));
+    let answers = || {
+        laptop.output("curl -s -o /dev/null -w '%{http_code} ' https://shop.example/?big -o /dev/null https://shop.example/uploads/shell.php")
+    };
+
+    laptop.install_package(&debian_package());
+    typed(&lab, "baton upgrade && baton level raise", 0);
+    web1.wait_for("baton status | grep 'on lb1, web1 is that of baton 0.5'");
+    assert_eq!(answers(), "502 200", "the sites have changed without a person's consent");
+    typed(&lab, "echo \"closed = ['docs']\" >>baton.toml", 0);
+    assert!(typed(&lab, "baton deploy", 2).contains("baton group create web --kind php"));
+    let status = typed(&lab, "baton status", 0);
+    let command = status.split_once("update it: ").expect(&status).1.lines().next().unwrap();
+    let shown = typed(&lab, command, 2);
+    assert!(
+        shown.contains("+    include /etc/nginx/baton/web.rules;")
+            && shown.contains("-        include /etc/nginx/baton/web.conf;"),
+        "{shown}"
+    );
+    typed(&lab, &format!("{command} --yes"), 0);
+    web1.wait_for("baton status | grep '^All is well'");
+    baton_tests::mesh::wait("the new sites", || (answers() == "200 404").then_some(()));
+    laptop.wait_for(&format!("curl -s https://shop.example/ | grep -x {}", laptop.address));
+    assert_eq!(
+        laptop.output("curl -s -w '%{http_code} %header{x-own}' https://shop.example/a"),
+        "204 kept"
+    );
+    typed(&lab, "baton deploy", 0);
 }

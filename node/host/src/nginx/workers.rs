@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
-use baton_host::{processes, tcp_table};
+use crate::{processes, tcp_table};
 
 /// Time that a reload may take.
 const LOADS_WITHIN: Duration = Duration::from_secs(30);
@@ -16,24 +16,26 @@ const LOADS_WITHIN: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Processes at one moment.
-pub(super) struct Workers {
+pub struct Workers {
     master: u32,
     /// Workers that accept connections.
-    pub(super) present: BTreeSet<u32>,
-    pub(super) old: BTreeSet<u32>,
+    pub present: BTreeSet<u32>,
+    /// Workers that only finish their requests.
+    pub old: BTreeSet<u32>,
 }
 
 /// Open connections of an old worker.
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub struct Held {
     /// Connections to each server.
-    pub(super) servers: BTreeMap<SocketAddr, u32>,
+    pub servers: BTreeMap<SocketAddr, u32>,
     /// Clients for which it has no connection to a server yet, as during an upload.
-    pub(super) waiting: u32,
+    pub waiting: u32,
 }
 
 impl Workers {
-    pub(super) fn find(pid_file: &Path) -> Result<Self, String> {
+    /// Returns the processes of the master whose id this file has.
+    pub fn find(pid_file: &Path) -> Result<Self, String> {
         let master = std::fs::read_to_string(pid_file).ok().and_then(|it| it.trim().parse().ok());
         let is_nginx = |id: &u32| {
             processes::name(*id).as_deref() == Some("nginx")
@@ -62,7 +64,7 @@ impl Workers {
     }
 
     /// Reloads nginx, and waits until only new workers accept connections.
-    pub(super) async fn reload(self) -> Result<Self, String> {
+    pub async fn reload(self) -> Result<Self, String> {
         let master =
             i32::try_from(self.master).ok().and_then(Pid::from_raw).ok_or("nginx does not run")?;
         kill_process(master, Signal::HUP)
@@ -82,7 +84,7 @@ impl Workers {
     }
 
     /// Returns the connections of each old worker.
-    pub(super) fn held(&self) -> Result<BTreeMap<u32, Held>, String> {
+    pub fn held(&self) -> Result<BTreeMap<u32, Held>, String> {
         if self.old.is_empty() {
             return Ok(BTreeMap::new());
         }

@@ -19,14 +19,15 @@ const LATE_MAP_SETTING: &str = ". nginx takes this setting only before the first
      into the block http of nginx.conf, above the include of conf.d";
 
 /// Installed nginx.
-pub(super) struct Program {
+pub struct Program {
     path: PathBuf,
     /// Options with which it was built.
     options: String,
 }
 
 impl Program {
-    pub(super) fn find() -> Result<Self, String> {
+    /// Asks the installed nginx for its version and its options.
+    pub fn find() -> Result<Self, String> {
         let path = crate::program::named("nginx").ok_or("nginx is not installed here")?;
         let said =
             Command::new(&path).arg("-V").output().map_err(|error| format!("nginx: {error}"))?;
@@ -44,31 +45,35 @@ impl Program {
         self.options.split_whitespace().find_map(|it| it.strip_prefix(name))
     }
 
-    pub(super) fn version(&self) -> Option<Vec<u32>> {
+    /// Returns the numbers of the version.
+    pub fn version(&self) -> Option<Vec<u32>> {
         Some(self.option("nginx/")?.split('.').map_while(|it| it.parse().ok()).collect())
     }
 
-    pub(super) fn has_module(&self, name: &str) -> bool {
+    /// Returns whether nginx was built with an optional module.
+    pub fn has_module(&self, name: &str) -> bool {
         self.option(&format!("--with-{name}")).is_some()
     }
 
-    pub(super) fn can_set_cookies(&self) -> bool {
+    /// Returns whether nginx has the module for the cookie of canaries.
+    pub fn can_set_cookies(&self) -> bool {
         self.option("--without-http_userid_module").is_none()
     }
 
-    pub(super) fn default_log(&self) -> &str {
+    /// Returns the file to which nginx logs without any directive.
+    pub fn default_log(&self) -> &str {
         self.option("--http-log-path=").unwrap_or("logs/access.log")
     }
 
     /// Returns the file with the id of the master process.
-    pub(super) fn pid_file(&self, texts: &Texts) -> PathBuf {
+    pub fn pid_file(&self, texts: &Texts) -> PathBuf {
         let named = syntax::read(texts).all("pid").next().map(|it| it.word(1));
         let file = named.or(self.option("--pid-path=")).unwrap_or("logs/nginx.pid");
         Path::new(self.option("--prefix=").unwrap_or("/usr/local/nginx")).join(file)
     }
 
     /// Lets nginx test its configuration, and returns the files that it has read.
-    pub(super) fn test(&self) -> Result<Texts, String> {
+    pub fn test(&self) -> Result<Texts, String> {
         let mut test = Command::new("timeout");
         let ended =
             test.arg(TEST_SECONDS_MAX).arg(&self.path).arg("-T").stdin(Stdio::null()).output();
@@ -99,7 +104,7 @@ impl Program {
     }
 
     /// Writes files in their order, and keeps them if nginx and `accept` agree. Returns the whole configuration.
-    pub(super) fn change(
+    pub fn change(
         &self,
         files: &[(PathBuf, String)],
         accept: impl FnOnce(&Texts) -> Result<(), String>,
@@ -129,7 +134,7 @@ impl Program {
 }
 
 /// Returns the text of a file; `None` if there is no such file.
-pub(super) fn read(path: &Path) -> Result<Option<String>, String> {
+pub fn read(path: &Path) -> Result<Option<String>, String> {
     match saved::read(path, FILE_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         text => text.map(Some).map_err(|error| failed(path, &error)),

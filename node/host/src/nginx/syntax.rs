@@ -11,34 +11,36 @@ const DEPTH_MAX: usize = 32;
 const QUOTED_CHARS_MAX: usize = 200;
 
 /// Files of one nginx with their texts, the main one first.
-pub(super) type Texts = Vec<(PathBuf, String)>;
+pub type Texts = Vec<(PathBuf, String)>;
 
 /// Directive with its block. The directives of an included file follow the `include`.
 #[derive(Clone, Debug)]
-pub(super) struct Directive<'a> {
-    pub(super) file: &'a Path,
+pub struct Directive<'a> {
+    /// File that has the directive.
+    pub file: &'a Path,
     /// Number of the line on which it begins.
-    pub(super) line: usize,
+    pub line: usize,
     /// Bytes from the first word to the `;` or `{`.
-    pub(super) span: Range<usize>,
+    pub span: Range<usize>,
     /// Words as they are written.
-    pub(super) words: Vec<&'a str>,
-    pub(super) block: Vec<Self>,
+    pub words: Vec<&'a str>,
+    /// Directives between its braces.
+    pub block: Vec<Self>,
 }
 
 impl<'a> Directive<'a> {
     /// Returns a word without its quotes; an empty one if there is none.
-    pub(super) fn word(&self, at: usize) -> &'a str {
+    pub fn word(&self, at: usize) -> &'a str {
         self.words.get(at).map_or("", |word| word.trim_matches(['"', '\'']))
     }
 
     /// Returns the directives of this name in the block.
-    pub(super) fn all(&self, name: &'static str) -> impl Iterator<Item = &Self> {
+    pub fn all(&self, name: &'static str) -> impl Iterator<Item = &Self> {
         self.block.iter().filter(move |it| it.word(0) == name)
     }
 
     /// Returns the line of the block that includes this file, itself or through another one.
-    pub(super) fn include_of(&self, file: &Path) -> Option<&Self> {
+    pub fn include_of(&self, file: &Path) -> Option<&Self> {
         let mut includes = self.all("include");
         let named = includes.find(|it| file.ends_with(it.word(1)));
         // A pattern shows only by the directives that follow it.
@@ -47,18 +49,18 @@ impl<'a> Directive<'a> {
     }
 
     /// Returns whether the block includes this file.
-    pub(super) fn includes(&self, file: &Path) -> bool {
+    pub fn includes(&self, file: &Path) -> bool {
         self.include_of(file).is_some()
     }
 
     /// Returns the directive as one line.
-    pub(super) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let end = if self.block.is_empty() { ";" } else { " {" };
         self.words.join(" ").replace(char::is_control, " ") + end
     }
 
     /// Returns all directives below this one.
-    pub(super) fn below(&self) -> Vec<&Self> {
+    pub fn below(&self) -> Vec<&Self> {
         self.block.iter().flat_map(|it| [it].into_iter().chain(it.below())).collect()
     }
 }
@@ -71,7 +73,7 @@ impl fmt::Display for Directive<'_> {
 }
 
 /// Returns the whole configuration as one block.
-pub(super) fn read(texts: &Texts) -> Directive<'_> {
+pub fn read(texts: &Texts) -> Directive<'_> {
     let (file, text) = texts.first().map_or((Path::new(""), ""), |(file, text)| (file, text));
     let block = Reader { texts, file, text, at: 0, counted: (0, 1) }.block(0);
     Directive { file, line: 0, span: 0..0, words: Vec::new(), block }

@@ -1,0 +1,240 @@
+//! Texts that the daemon writes for the site of a release of files. Root's site includes them.
+//!
+//! Each `if` stands in the block `server`. Inside a location, an `if` that holds would turn off that location's `try_files`, which
+//! keeps uploads from running as scripts.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use baton_protocol::baton_toml::site::{ANY_DIRECTORY, SiteRules};
+use baton_protocol::id::{GroupName, ReleaseId};
+
+use crate::nginx::own_lines::{BODY_LIMIT, OwnLines, Place, Setting};
+use crate::nginx::{HEAD, PAGE_FILES};
+use crate::site::{Site, include};
+
+/// Media types that older lists of nginx lack. Browsers refuse a module or WebAssembly with another type.
+const MEDIA_TYPES: [(&str, &str); 19] = [
+    ("mjs", "text/javascript"),
+    ("cjs", "text/javascript"),
+    ("map", "application/json"),
+    ("wasm", "application/wasm"),
+    ("webmanifest", "application/manifest+json"),
+    ("jsonld", "application/ld+json"),
+    ("avif", "image/avif"),
+    ("apng", "image/apng"),
+    ("jxl", "image/jxl"),
+    ("woff2", "font/woff2"),
+    ("ttf", "font/ttf"),
+    ("otf", "font/otf"),
+    ("csv", "text/csv"),
+    ("md", "text/markdown"),
+    ("ics", "text/calendar"),
+    ("vtt", "text/vtt"),
+    ("wav", "audio/wav"),
+    ("flac", "audio/flac"),
+    ("opus", "audio/ogg"),
+];
+
+const FOR_FILES: [Setting; 4] = [
+    BODY_LIMIT,
+    Setting { yields_to: &["gzip_vary"], lines: "gzip_vary on;" },
+    Setting { yields_to: &["gzip_proxied"], lines: "gzip_proxied any;" },
+    Setting {
+        yields_to: &["gzip_types"],
+        lines: "gzip_types text/css text/plain text/xml text/csv text/markdown text/javascript application/javascript application/json \
+                application/manifest+json application/xml application/rss+xml application/atom+xml application/wasm image/svg+xml font/ttf font/otf;",
+    },
+];
+
+/// The sizes of the buffers must fit each other, so each gives way to all that it depends on.
+const FOR_PHP: [Setting; 7] = [
+    BODY_LIMIT,
+    Setting { yields_to: &["fastcgi_read_timeout"], lines: "fastcgi_read_timeout 1h;" },
+    Setting { yields_to: &["fastcgi_send_timeout"], lines: "fastcgi_send_timeout 1h;" },
+    // Only then does nginx pass on what a script has flushed, while it still buffers for a slow client.
+    Setting { yields_to: &["fastcgi_keep_conn"], lines: "fastcgi_keep_conn on;" },
+    Setting { yields_to: &["fastcgi_buffers"], lines: "fastcgi_buffers 128 8k;" },
+    Setting {
+        yields_to: &[
+            "fastcgi_buffer_size",
+            "fastcgi_buffers",
+            "fastcgi_busy_buffers_size",
+            "fastcgi_temp_file_write_size",
+        ],
+        lines: "fastcgi_buffer_size 64k; fastcgi_busy_buffers_size 64k; fastcgi_temp_file_write_size 1m;",
+    },
+    Setting { yields_to: &["absolute_redirect"], lines: "absolute_redirect off;" },
+];
+
+/// Facts that decide the texts.
+pub struct Facts<'a> {
+    /// Group of the site.
+    pub group: &'a GroupName,
+    /// Kind of the site.
+    pub kind: Site,
+    /// Rules of the release in service, or of the one that is about to be.
+    pub rules: &'a SiteRules,
+    /// Release that is about to be replaced, with its rules.
+    pub former: Option<(ReleaseId, &'a SiteRules)>,
+    /// Addresses whose word on a client counts; `None` if the group has no balancer that baton knows.
+    pub proxies: Option<&'a BTreeSet<IpAddr>>,
+    /// Lines of a person for the site.
+    pub own: &'a OwnLines,
+}
+
+impl Facts<'_> {
+    /// Returns the files with their texts.
+    pub fn files(&self) -> Vec<(PathBuf, String)> {
+        let text = |lines: Vec<&str>| format!("{HEAD}{}\n", lines.join("\n"));
+        let php = (self.kind == Site::Php)
+            .then(|| (include(self.group, "php"), text(self.own.remaining(&FOR_PHP))));
+        let always = [
+            (include(self.group, "files"), text(self.for_files())),
+            (include(self.group, "rules"), self.for_server()),
+        ];
+        php.into_iter().chain(always).collect()
+    }
+
+    fn for_files(&self) -> Vec<&'static str> {
+        let own = self.own;
+        let mut lines = own.remaining(&FOR_FILES);
+        lines.extend((!own.has_in_site(&["gzip"])).then_some("gzip on;"));
+        lines.extend((!own.has(&["absolute_redirect"])).then_some("absolute_redirect off;"));
+        let names_caching = own.has(&["expires"])
+            || [Place::Http, Place::Server]
+                .into_iter()
+                .any(|place| own.has_header(place, "add_header", "Cache-Control"));
+        // `add_header` would turn off the headers that a person adds further out.
+        lines.extend((!names_caching).then_some("expires $baton_expires;"));
+        lines
+    }
+
+    fn for_server(&self) -> String {
+        let mut text = HEAD.to_owned();
+        let own = self.own;
+        let root = (!own.has_in_site(&["root"])).then_some("root $baton_root;");
+        // A person's locations, such as one for a directory, redirect with the inner port otherwise.
+        let redirects =
+            (!own.has_in_site(&["absolute_redirect"])).then_some("absolute_redirect off;");
+        for line in root.into_iter().chain(redirects).chain(own.request_head()) {
+            let _ = writeln!(text, "{line}");
+        }
+        let unknown = MEDIA_TYPES.iter().filter(|(ending, _)| !own.knows_ending(ending));
+        let unknown = String::from_iter(unknown.map(|(ending, name)| format!(" {name} {ending};")));
+        if !unknown.is_empty() {
+            // A block with `types` inherits none.
+            let usual = if own.has_in_site(&["types"]) { "" } else { "include mime.types;\n" };
+            let _ = writeln!(text, "{usual}types {{{unknown} }}");
+        }
+        text += &self.release_lines();
+        let directory = match own.has_in_site(&["index", "autoindex"]) {
+            true => "-d $request_filename",
+            false => "-f $request_filename/index.html",
+        };
+        let _ = writeln!(text, "if ({directory}) {{ set $baton_directory yes; }}");
+        let _ = writeln!(
+            text,
+            "if ($uri ~* \"\\.({PAGE_FILES})$\") {{ set $baton_expires off; set $baton_fallback $baton_front; }}"
+        );
+        if self.kind == Site::Php {
+            text += &self.proxy_lines();
+        }
+        text
+    }
+
+    /// Returns the lines for the root, the fallback and the closed paths.
+    ///
+    /// During a switch, each request takes the rules of the release that the directory has led to. So no moment has the files of one
+    /// release with the root of the other.
+    fn release_lines(&self) -> String {
+        let former = self.former.filter(|(_, rules)| *rules != self.rules);
+        let releases =
+            [("present", self.rules)].into_iter().chain(former.map(|(_, rules)| ("former", rules)));
+        let mut text = "set $baton_release present;\n".to_owned();
+        if let Some((release, _)) = former {
+            let _ = writeln!(
+                text,
+                "if ($baton_site ~ \"-{release}$\") {{ set $baton_release former; }}"
+            );
+        }
+        for (name, SiteRules { root, fallback, .. }) in releases.clone() {
+            let prefix = root.as_ref().map(|root| match root.as_str() {
+                "" => " set $baton_prefix \"\";".to_owned(),
+                root => format!(" set $baton_prefix /{root};"),
+            });
+            let fallback = fallback.as_ref().map(|page| format!(" set $baton_fallback /{page};"));
+            let lines = String::from_iter(prefix.into_iter().chain(fallback));
+            if !lines.is_empty() {
+                let _ = writeln!(text, "if ($baton_release = {name}) {{{lines} }}");
+            }
+        }
+        text += "set $baton_root $baton_site$baton_prefix;\n";
+        let closed =
+            releases.flat_map(|(name, rules)| rules.closed.iter().map(move |entry| (name, entry)));
+        for (position, (name, entry)) in closed.enumerate() {
+            if position == 0 {
+                // `/about` also gets `about.html`.
+                text += "set $baton_path $baton_release$baton_prefix$uri;\n\
+                         if (-f $request_filename.html) { set $baton_path $baton_release$baton_prefix$uri.html; }\n\
+                         if (-f $request_filename) { set $baton_path $baton_release$baton_prefix$uri; }\n";
+            }
+            let _ = writeln!(
+                text,
+                "if ($baton_path ~* \"^{name}/{}(/|$)\") {{ return 403; }}",
+                pattern(entry)
+            );
+        }
+        text
+    }
+
+    fn proxy_lines(&self) -> String {
+        // With these, nginx has put the client in place of the balancer already.
+        let has_real_ip = self.own.has(&["set_real_ip_from"]);
+        let peer = if has_real_ip { "$realip_remote_addr" } else { "$remote_addr" };
+        let mut text = String::new();
+        if let Some(proxies) = self.proxies {
+            let addresses = Vec::from_iter(
+                proxies.iter().map(|address| address.to_string().replace('.', "\\.")),
+            );
+            text += "set $baton_proxy no;\n";
+            for address in addresses {
+                let _ = writeln!(text, "if ({peer} ~ \"^{address}$\") {{ set $baton_proxy yes; }}");
+            }
+        }
+        if !has_real_ip {
+            text += "set $baton_forwarded_for $http_x_forwarded_for;\n";
+        }
+        text
+    }
+}
+
+/// Returns the regular expression for an entry of `closed`. Each byte but a letter or a digit is escaped, so the entry stays text.
+fn pattern(entry: &str) -> String {
+    let (start, path) =
+        entry.strip_prefix(ANY_DIRECTORY).map_or(("", entry), |rest| ("(?s:.*/)?", rest));
+    let escaped = path.bytes().map(|byte| match byte {
+        b'*' => "[^/]*".to_owned(),
+        b'.' => "\\.".to_owned(),
+        b'/' | b'_' | b'-' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => {
+            char::from(byte).to_string()
+        }
+        other => format!("\\x{other:02x}"),
+    });
+    [start.to_owned()].into_iter().chain(escaped).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_path_cannot_end_its_line() {
+        assert_eq!(
+            pattern("**/a\") { root /; $*.b"),
+            r"(?s:.*/)?a\x22\x29\x20\x7b\x20root\x20/\x3b\x20\x24[^/]*\.b"
+        );
+    }
+}

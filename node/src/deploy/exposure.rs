@@ -1,0 +1,151 @@
+//! Files of a release that its site would publish, and that look private.
+
+use std::path::{Path, PathBuf};
+
+use baton_api::caller::Caller;
+use baton_files::paths::current_link;
+use baton_files::runnable::SERVICE_FILE;
+use baton_host::nginx::program;
+use baton_host::site::{self, Edition, Site};
+use baton_protocol::baton_toml::site::{SiteRules, closes, fits};
+use baton_protocol::id::GroupName;
+use baton_source::contents::named;
+use baton_source::{definition, htaccess};
+
+/// Names of files that are seldom meant for the public, besides those that a PHP site closes by itself.
+const PRIVATE: [&str; 11] = [
+    "*.key",
+    "*.p12",
+    "*.pfx",
+    "*.ppk",
+    "id_rsa*",
+    "id_ed25519*",
+    "*secret*.*ml",
+    "*secret*.json",
+    "*credentials*.json",
+    "db.y*ml",
+    "database.y*ml",
+];
+
+/// Files of a release, with the rules by which a site serves them.
+struct Published<'a> {
+    directory: &'a Path,
+    rules: &'a SiteRules,
+    kind: Site,
+}
+
+impl Published<'_> {
+    /// Returns the directory that the site serves.
+    fn root(&self) -> &str {
+        let has_index = |root: &&str| {
+            self.kind == Site::Php && self.directory.join(root).join("index.php").is_file()
+        };
+        self.rules
+            .root
+            .as_deref()
+            .or_else(|| site::PHP_ROOTS.into_iter().find(has_index))
+            .unwrap_or_default()
+    }
+
+    fn is_public(&self, path: &Path) -> bool {
+        let Ok(inside) = path.strip_prefix(self.root()) else { return false };
+        let (text, name) =
+            (path.to_string_lossy(), path.file_name().unwrap_or_default().to_string_lossy());
+        let is_hidden = inside
+            .iter()
+            .any(|name| name != ".well-known" && name.as_encoded_bytes().starts_with(b"."));
+        let is_closed_by_site =
+            self.kind == Site::Php && site::TOOL_FILES.iter().any(|pattern| fits(pattern, &name));
+        !is_hidden
+            && !is_closed_by_site
+            && path != Path::new(SERVICE_FILE)
+            && !self.rules.closed.iter().any(|entry| closes(entry, &text))
+    }
+}
+
+/// Returns whether a file looks private by its name. A static site would send a script as text.
+fn looks_private(path: &Path, kind: Site) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let scripts = (kind == Site::Static).then_some("*.php");
+    PRIVATE.into_iter().chain(site::TOOL_FILES).chain(scripts).any(|pattern| fits(pattern, &name))
+}
+
+/// Names the files that become public with this release, and the paths that only Apache would keep closed.
+pub(super) fn tell(
+    caller: &Caller,
+    group: &GroupName,
+    kind: Site,
+    directory: &Path,
+    files: &[PathBuf],
+) {
+    let rules = definition::spec_of(directory).map(|spec| spec.site).unwrap_or_default();
+    let new = Published { directory, rules: &rules, kind };
+    let tree = current_link(&caller.data_dir, group);
+    let old_rules = definition::spec_in_service(&caller.data_dir, group)
+        .map(|spec| spec.site)
+        .unwrap_or_default();
+    let old = Published { directory: &tree, rules: &old_rules, kind };
+    let public = || files.iter().filter(|path| new.is_public(path));
+    let is_news = |path: &&PathBuf| !(tree.join(path).exists() && old.is_public(path));
+    let private =
+        Vec::from_iter(public().filter(|path| looks_private(path, kind)).filter(is_news).cloned());
+    let how = match Edition::of_site(group) {
+        Edition::Second => String::new(),
+        Edition::First => {
+            format!(", and update the site: baton group create {group} --kind {}", kind.name())
+        }
+    };
+    if !private.is_empty() {
+        caller.console.warn(&format!(
+            "warning: these files become public, and look private: {}. Add them to `exclude`, or to `closed` under [files] in baton.toml{how}",
+            named(&private)
+        ));
+    }
+    let own = site::own_lines(group).read_dir().into_iter().flatten().flatten();
+    let own = String::from_iter(own.filter_map(|file| program::read(&file.path()).ok().flatten()));
+    let is_open = |entry: &String| {
+        // A path of `persist` may have no file in the release.
+        let is_served = match directory.join(entry).is_dir() {
+            true => new.is_public(&Path::new(entry).join("file")),
+            false => public().any(|path| closes(entry, &path.to_string_lossy())),
+        };
+        is_served && !entry.split('/').any(|name| own.contains(name))
+    };
+    let open = Vec::from_iter(
+        htaccess::denied(directory, files).into_iter().filter(is_open).map(PathBuf::from),
+    );
+    if !open.is_empty() {
+        caller.console.warn(&format!(
+            "warning: nginx ignores .htaccess, so anybody can read {}. Add them to `closed` under [files] in baton.toml{how}",
+            baton_api::text::named(&open)
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_public_unless_the_root_the_site_or_the_release_closes_it() {
+        let rules = SiteRules {
+            root: Some("www".to_owned()),
+            closed: vec!["www/keys".to_owned()],
+            fallback: None,
+        };
+        let exposed = |kind, path: &str| {
+            Published { directory: Path::new("/nowhere"), rules: &rules, kind }
+                .is_public(Path::new(path))
+                && looks_private(Path::new(path), kind)
+        };
+        for path in ["www/config/db.yml", "www/tls.key"] {
+            assert!(exposed(Site::Php, path) && exposed(Site::Static, path), "{path}");
+        }
+        for path in ["www/dump.sql.gz", "www/contact.php"] {
+            assert!(!exposed(Site::Php, path) && exposed(Site::Static, path), "{path}");
+        }
+        for path in ["tls.key", "www/keys/tls.key", "www/.ssh/id_rsa", "www/app.js"] {
+            assert!(!exposed(Site::Static, path), "{path}");
+        }
+    }
+}

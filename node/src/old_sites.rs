@@ -1,0 +1,47 @@
+//! Looks for the sites of nginx that baton 0.5 has set up here, so that `baton status` on any server can name their update.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use baton_balancer::domains::Grant;
+use baton_host::config::Config;
+use baton_host::site::Edition;
+use baton_protocol::id::GroupName;
+use baton_protocol::node::Input;
+
+use crate::driver::NodeHandle;
+
+/// Pause between two looks, while an old site is left.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// Reports the groups with an old site, until none is left. No command of this version writes one.
+pub(crate) async fn report(node: NodeHandle, config: Arc<Config>) {
+    let mut reported = BTreeSet::new();
+    loop {
+        let found = groups(&config);
+        if found != reported {
+            node.feed(Input::OldSites(found.clone())).await;
+        }
+        if found.is_empty() {
+            return;
+        }
+        reported = found;
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+fn groups(config: &Config) -> BTreeSet<GroupName> {
+    let is_old = |grant: Grant| {
+        grant.edition == Edition::First
+            && (grant.behind.is_some() || !grant.domains.names.is_empty())
+    };
+    let fronts = config.balancer.groups().map(|(group, _)| group);
+    let fronts = fronts.filter(|group| Grant::load(group).ok().flatten().is_some_and(is_old));
+    let files = config.groups.iter().filter(|(group, settings)| {
+        settings.site.is_some()
+            && baton_host::site::nginx_file(group).exists()
+            && Edition::of_site(group) == Edition::First
+    });
+    fronts.chain(files.map(|(group, _)| group)).cloned().collect()
+}

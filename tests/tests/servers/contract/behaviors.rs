@@ -1,0 +1,251 @@
+//! Table of what a client and a service can say to each other: alone, and through each kind of site.
+
+use baton_tests::lab::{Lab, Server, System};
+
+use super::{CERTIFICATE, create, say, start, statuses};
+
+const RELEASE: &str = "service = 'shop'\nrun.command = ['node', 'service.js', '${port}']\nready.http = 'http://127.0.0.1:${port}/'\n";
+
+/// Prints the first line that a request gets, and ends it. The service holds back the rest for a minute.
+const FIRST: &str =
+    r#"first() { exec 3< <(exec $CURL -N "$@"); head -1 <&3; kill $! 2>/dev/null; }"#;
+
+/// Name of each behavior, and a line that prints what the client sees. `c` is curl, and `$U` the address of the site.
+#[rustfmt::skip]
+const BEHAVIORS: [(&str, &str); 33] = [
+    ("a page", "c $U/a/page"),
+    ("HEAD", "c -I -o /dev/null -w '%{http_code}' $U/a"),
+    ("a form", "c -d a=1 $U/a"),
+    ("PUT", "c -X PUT -d a=1 $U/a"),
+    ("PATCH", "c -X PATCH -d a=1 $U/a"),
+    ("DELETE with a body", "c -X DELETE -d a=1 $U/a"),
+    ("OPTIONS", "c -X OPTIONS $U/a"),
+    ("a method of WebDAV", "c -X PROPFIND $U/a"),
+    ("an upload of 12 MB", "c -T /root/upload $U/a"),
+    ("an upload of unknown length", "echo streamed | c -T - $U/a"),
+    ("a request that waits for 100 Continue", "c -H 'Expect: 100-continue' -d a=1 $U/a"),
+    ("40 kB of new cookies", "c -D - \"$U/?do=cookies\" | grep -ci '^set-cookie: c[0-9]=x\\{4000\\}'"),
+    ("30 kB of cookies in a request", "c -H \"Cookie: a=$(printf %030000d 1)\" \"$U/?do=header&name=cookie\""),
+    ("an address of 20 kB", "c \"$U/a?q=$(printf %020000d 1)\""),
+    ("a header with an underscore", "c -H 'api_key: 1234' \"$U/?do=header&name=api_key\""),
+    ("a password", "c -u ann:pw \"$U/?do=header&name=authorization\""),
+    ("a range", "c -r 2-5 \"$U/?do=header&name=range\""),
+    ("an encoded slash", "c $U/a%2Fb/c%40d"),
+    ("two slashes", "c $U/a//b"),
+    ("a path that is not ASCII", "c $U/gr%C3%BC%C3%9Fe"),
+    ("signs in a query", "c -g \"$U/a?b=%2F+c&d[]=1;e\""),
+    ("the service's own 404", "c -w '%{http_code}' \"$U/?do=status&code=404\""),
+    ("the service's own 404 for an image", "c -w '%{http_code}' \"$U/a.png?do=status&code=404\""),
+    ("the service's own 502", "c -w '%{http_code}' \"$U/?do=status&code=502\""),
+    ("a redirect", "c -o /dev/null -w '%{http_code} %header{location}' \"$U/?do=status&code=303\""),
+    ("304", "c -o /dev/null -w '%{http_code} %header{etag}' \"$U/?do=status&code=304\""),
+    ("an answer that the service has compressed", "c --compressed \"$U/?do=gzip\""),
+    ("server-sent events", "first -H 'Accept: text/event-stream' \"$U/a?do=stream&type=text/event-stream\""),
+    ("events that the end of the connection ends", "first -H 'Accept: text/event-stream' \"$U/a?do=stream&type=text/event-stream&unframed=1\""),
+    ("a stream for fetch", "first -d a=1 \"$U/a?do=stream&type=application/x-ndjson\""),
+    ("a page that comes in parts", "first --compressed \"$U/a?do=stream&type=text/html\""),
+    ("a WebSocket", "first --http1.1 -D - -H 'Connection: Upgrade' -H 'Upgrade: websocket' $U/a | cut -d ' ' -f 2"),
+    ("an upgrade to another protocol", "first --http1.1 -D - -H 'Connection: Upgrade' -H 'Upgrade: derp' $U/a | cut -d ' ' -f 2"),
+];
+
+/// Behaviors that PHP does not have, or that wait for its compression.
+const NOT_FOR_PHP: [&str; 3] =
+    ["a WebSocket", "an upgrade to another protocol", "a page that comes in parts"];
+
+/// Way of a client to a service: the option of curl, and the address.
+#[derive(Clone, Copy, Debug)]
+struct Way(&'static str, &'static str);
+
+impl Way {
+    fn shell(self, client: &Server, line: &str) -> String {
+        let Self(version, address) = self;
+        let ended = client.shell(&format!(
+            "CURL='curl -sm 50 {version}' U={address}; c() {{ $CURL \"$@\"; }}; {FIRST}; {line}"
+        ));
+        ended.stdout.trim().to_owned()
+    }
+
+    /// Asserts that a slow client holds no worker: the service has sent all of an answer, and has not yet seen a request.
+    fn frees_the_service(self, client: &Server, id: &str) {
+        let Self(version, address) = self;
+        // nginx cannot both buffer for HTTP/1 with TLS and pass pieces on at once, so it goes by the name.
+        let path = if version == "--http2" { "export" } else { "export.zip" };
+        let slowly = |unit: &str| {
+            format!(
+                "systemd-run -q --unit {unit}-{id} curl --cacert /srv/tls/chain.pem -sm 100 {version} --limit-rate 10k -o /dev/null"
+            )
+        };
+        client
+            .output(&format!("{} -T /root/upload '{address}/a?do=begun&id=up-{id}'", slowly("up")));
+        client.output(&format!("{} '{address}/{path}?do=big&id={id}'", slowly("down")));
+        let seen =
+            |id: &str| format!("curl -s '{address}/?do=seen&id={id}' '{address}/?do=seen&id={id}'");
+        client.wait_for(&format!("{} | grep 1", seen(id)));
+        assert_eq!(client.output(&seen(&format!("up-{id}"))), "00", "{self:?}");
+        client
+            .output(&format!("systemctl is-active down-{id} && systemctl stop down-{id} up-{id}"));
+    }
+}
+
+const ALONE: Way = Way("--http1.1", "http://web1:8000");
+const DOMAIN: [Way; 2] =
+    [Way("--http1.1", "https://shop.example"), Way("--http2", "https://shop.example")];
+const BEHIND: Way = Way("--http1.1", "http://web1:81");
+const PHP: [Way; 3] = [
+    Way("--http1.1", "http://web1:8200"),
+    Way("--http1.1", "https://php.shop.example"),
+    Way("--http2", "https://php.shop.example"),
+];
+
+fn deploy_service(lab: &Lab, group: &str) {
+    let web1 = &lab["web1"];
+    web1.put_file("/root/shop/baton.toml", RELEASE);
+    web1.put_file("/root/shop/service.js", include_str!("service.js"));
+    say(web1, &format!("baton deploy ./shop -g {group}"), 0);
+}
+
+fn create_domain(lab: &Lab) {
+    create(
+        lab,
+        "web",
+        &format!(
+            "--servers web1,web2 --port 8000 --balancer lb1 --domain shop.example {CERTIFICATE}"
+        ),
+    );
+    deploy_service(lab, "web");
+}
+
+#[test]
+fn each_site_passes_on_what_a_client_and_a_service_can_say_alone() {
+    let Some(lab) = start(System::Applications, &["web1", "web2", "lb1"]) else { return };
+    let (web1, client, lb1) = (&lab["web1"], &lab["web2"], &lab["lb1"]);
+    create_domain(&lab);
+    create(
+        &lab,
+        "inner",
+        &format!("--servers web1 --port 8100 --front-port 81 --behind {}", lb1.address),
+    );
+    deploy_service(&lab, "inner");
+    create(
+        &lab,
+        "php",
+        &format!(
+            "--kind php --servers web1 --port 8200 --balancer lb1 --domain php.shop.example {CERTIFICATE}"
+        ),
+    );
+    web1.put_file(
+        "/root/php/baton.toml",
+        "service = 'php'\n[files]\n[ready]\nhttp = 'http://127.0.0.1:${port}/'",
+    );
+    web1.put_file("/root/php/index.php", include_str!("service.php"));
+    say(web1, "baton deploy ./php -g php", 0);
+    client.output("head -c 12M /dev/urandom >upload");
+    client.wait_for("curl -sf https://php.shop.example https://shop.example http://web1:81");
+    let ways = || DOMAIN.into_iter().chain([BEHIND]).chain(PHP);
+
+    let mut faults = Vec::new();
+    std::thread::scope(|scope| {
+        let slow =
+            |way: Way| scope.spawn(move || way.shell(client, "c -m 120 \"$U/?do=slow&id=slow\""));
+        let late = [DOMAIN[1], BEHIND, PHP[2]].map(slow);
+        for (name, line) in BEHAVIORS {
+            let alone = ALONE.shell(client, line);
+            assert!(
+                !alone.is_empty() && !alone.starts_with('0') || alone.len() > 32,
+                "{name}: {alone}"
+            );
+            for way in ways()
+                .filter(|way| !NOT_FOR_PHP.contains(&name) || PHP.iter().all(|php| php.1 != way.1))
+            {
+                let seen = way.shell(client, line);
+                faults.extend(
+                    (seen != alone)
+                        .then(|| format!("{name}, {way:?}: {seen:.200} in place of {alone}")),
+                );
+            }
+        }
+        ways()
+            .enumerate()
+            .for_each(|(number, way)| way.frees_the_service(client, &format!("n{number}")));
+        assert_eq!(late.map(|answer| answer.join().unwrap()), ["late"; 3]);
+    });
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    let runs = client.output("curl -s 'web[1-2]:8000/?do=seen&id=slow'");
+    assert!(["01", "10"].contains(&runs.as_str()), "the slow request has run twice: {runs}");
+
+    let forged = "c \"$U/?do=client\" -H 'X-Forwarded-For: 6.6.6.6' -H 'X_Forwarded_For: 6.6.6.6' -H 'X-Forwarded-Port: 66' -H 'Forwarded: for=6.6.6.6' -H 'X-Forwarded-Ssl: on'";
+    let me = client.address;
+    for way in DOMAIN.into_iter().chain([PHP[1], PHP[2]]) {
+        assert_eq!(
+            way.shell(client, &format!("{forged} -H 'X-Forwarded-Proto: http'")),
+            format!("{me} https 443"),
+            "{way:?}"
+        );
+    }
+    let claims_https = format!("{forged} -H 'X-Forwarded-Proto: https'");
+    assert_eq!(BEHIND.shell(client, &claims_https), format!("{me} http 81"));
+    assert_eq!(PHP[0].shell(client, &claims_https), format!("{me} http 8200"));
+    assert_eq!(
+        BEHIND.shell(lb1, &format!("{claims_https} -H 'Host: shop.example'")),
+        "6.6.6.6 https 443"
+    );
+    assert_eq!(statuses(client, "https://other.shop.example", "/"), "421");
+    assert_eq!(statuses(client, "-H Host:other.example http://web1:", "81 8200"), "200 200");
+}
+
+/// Lines that people add, and that baton's site has defaults for.
+const OWN_LINES: &str = "proxy_read_timeout 2s; proxy_buffering off; gzip on; proxy_buffer_size 128k; proxy_buffers 4 256k; proxy_busy_buffers_size 256k;
+    proxy_connect_timeout 9s; proxy_http_version 1.1;";
+
+#[test]
+fn a_deadly_request_ends_one_server_and_own_lines_win() {
+    let Some(lab) = start(System::Usual, &["web1", "web2", "lb1"]) else { return };
+    let (web1, client, lb1) = (&lab["web1"], &lab["web2"], &lab["lb1"]);
+    create_domain(&lab);
+    client.wait_for("curl -sf https://shop.example");
+
+    // Without its node, nginx keeps a server that refuses connections, and no default gives way to a person's line.
+    lb1.output("systemctl stop baton");
+    web1.output("systemctl stop baton baton-web");
+    let [page, form] =
+        ["c $U/a", "c -d a=1 $U/a"].map(|line| Way("", "http://web2:8000").shell(client, line));
+    for way in DOMAIN {
+        assert_eq!(
+            way.shell(client, "c $U/a $U/a; c -d a=1 $U/a $U/a"),
+            page.repeat(2) + &form.repeat(2)
+        );
+    }
+    web1.output("systemctl start baton-web");
+    client.wait_for("curl -sf web1:8000");
+    let processes =
+        || [web1, client].map(|server| server.output("systemctl show -P MainPID baton-web"));
+    let before = processes();
+    assert_eq!(statuses(client, "https://shop.example", "/?do=die"), "502");
+    let survivors = || before.iter().zip(processes()).filter(|(old, new)| *old == new).count();
+    baton_tests::mesh::wait("the end of a service", || (survivors() < 2).then_some(()));
+    assert_eq!(survivors(), 1);
+    for file in ["own.location", "own.conf"] {
+        lb1.put_file(&format!("/etc/nginx/baton-domain/web/{file}"), OWN_LINES);
+        assert!(!say(lb1, "nginx -t", 0).contains("warn"));
+    }
+
+    web1.output("systemctl start baton");
+    lb1.put_file(
+        "/etc/nginx/baton-domain/web/own.location",
+        "proxy_set_header X-Forwarded-Port 8443; deny 192.0.2.1;",
+    );
+    lb1.output("systemctl start baton");
+    client.wait_for("curl -s 'https://shop.example/?do=client' | grep 'https 8443$'");
+    assert_eq!(statuses(client, "https://shop.example", "'/?do=slow'"), "504");
+
+    // nginx takes this line only where baton has it, too. The node then drops its own.
+    let closed =
+        "large_client_header_buffers 4 9k; error_page 403 /403; location /private { deny all; }";
+    lb1.put_file("/etc/nginx/baton-domain/web/more.conf", closed);
+    client.wait_for(
+        "curl -s --http1.1 -o /dev/null -w '%{http_code}' https://shop.example/private | grep 403",
+    );
+    let refused = DOMAIN[0].shell(client, "c $U/private");
+    assert_eq!(refused, ALONE.shell(client, "c $U/403"), "the service has got the closed path");
+    lb1.output("nginx -t");
+}

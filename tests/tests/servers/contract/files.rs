@@ -1,0 +1,100 @@
+//! Static files, and the rules of a site that travel with its release.
+
+use baton_tests::lab::{Server, System};
+
+use super::{CERTIFICATE, create, say, start, statuses};
+
+const FILES: &str = "mkdir -p site/{dist/{blog,docs,images,drafts},media} && cd site && echo top >index.html && echo key >deploy.key && cd dist && \
+    echo home >index.html && echo list >blog.html && echo post >blog/first.html && echo docs >docs/index.html && echo draft >'drafts/a b.html' && \
+    echo plan >plan.html && echo 'export {}' >worker.mjs && touch app.webmanifest images/a.avif && seq 2000 >app.js";
+
+#[track_caller]
+fn deploy(server: &Server, rules: &str, code: i32) -> String {
+    server.put_file(
+        "/root/site/baton.toml",
+        format!(
+            "service = 'site'\n[files]\n{rules}\n[ready]\nhttp = 'http://127.0.0.1:${{port}}/'\n"
+        ),
+    );
+    say(server, "baton deploy ./site", code)
+}
+
+#[test]
+fn a_static_site_follows_the_rules_of_its_release_also_after_a_rollback_and_on_a_new_server() {
+    let Some(lab) = start(System::Usual, &["web1", "web2", "lb1"]) else { return };
+    let (web1, lb1) = (&lab["web1"], &lab["lb1"]);
+    let get = |arguments: &str| lb1.output(&format!("cd /tmp; curl -sL {arguments}"));
+    create(
+        &lab,
+        "web",
+        &format!(
+            "--kind static --servers web1 --port 8000 --persist media --balancer lb1 --domain shop.example {CERTIFICATE}"
+        ),
+    );
+    web1.output(FILES);
+    assert!(deploy(web1, "", 0).contains("become public, and look private: deploy.key"));
+    assert_eq!(get("web1:8000/"), "top");
+
+    assert!(!deploy(web1, "root = 'dist'", 0).contains("look private"));
+    lb1.wait_for("curl -sf https://shop.example | grep home");
+    for site in
+        ["http://web1:8000", "--http1.1 https://shop.example", "--http2 https://shop.example"]
+    {
+        let pages = ["blog", "blog/", "blog/first", "docs", "docs/"]
+            .map(|path| get(&format!("{site}/{path}")));
+        assert_eq!(pages, ["list", "list", "post", "docs", "docs"], "{site}");
+        assert_eq!(statuses(lb1, site, "/missing /images/ /deploy.key /.env"), "404 404 404 403");
+        let header = |name: &str, path: &str| {
+            get(&format!("--compressed -o /dev/null -w '%header{{{name}}}' {site}/{path}"))
+        };
+        let types = ["worker.mjs", "app.webmanifest", "images/a.avif", "blog"]
+            .map(|path| header("content-type", path));
+        assert_eq!(
+            types,
+            ["text/javascript", "application/manifest+json", "image/avif", "text/html"]
+        );
+        assert_eq!(header("content-encoding", "app.js"), "gzip");
+        assert_eq!(
+            ["", "blog", "app.js"].map(|path| header("cache-control", path)),
+            ["no-cache", "no-cache", ""]
+        );
+        assert_eq!(get(&format!("-r 0-0 {site}/app.js")), "1");
+    }
+
+    web1.output("ln -s dist site/link && echo upload >site/media/a.html");
+    for (rules, words) in [
+        ("root = 'link'", "is a link"),
+        ("root = 'media'", "persist keeps media"),
+        ("fallback = 'a.html'", "not in the release"),
+    ] {
+        assert!(deploy(web1, rules, 2).contains(words), "{rules}");
+    }
+    let paths = "/drafts/a%20b /Drafts/a%20b.html /blog/../drafts/a%20b /plan /plan.html /blog /users/ann.lee /images /missing.js";
+    deploy(
+        web1,
+        "root = 'dist'\nclosed = ['dist/drafts', '**/plan.html']\nfallback = 'index.html'",
+        0,
+    );
+    assert_eq!(
+        statuses(lb1, "--path-as-is web1:8000", paths),
+        "403 403 403 403 403 200 200 200 404"
+    );
+    assert_eq!(get("web1:8000/users/7?tab=1"), "home");
+
+    say(web1, "baton rollback && baton group create web --servers web2 --separate-files --yes", 0);
+    for server in ["web1", "web2"] {
+        assert_eq!(
+            statuses(lb1, &format!("--path-as-is {server}:8000"), paths),
+            "403 403 403 403 403 200 404 404 404"
+        );
+    }
+    let own = "gzip off; expires 1h; index index.htm; location / { try_files $uri /blog.html; } location = /a { return 204; }";
+    web1.put_file("/etc/nginx/baton-site/web/own.conf", own);
+    assert!(!say(web1, "nginx -t && systemctl reload nginx", 0).contains("warn"));
+    lb1.wait_for("curl -s web1:8000/missing | grep list");
+    assert_eq!(statuses(lb1, "web1:8000", "/a /plan.html"), "204 403");
+
+    web1.output("echo new >site/dist/index.html");
+    deploy(web1, "root = 'dist'", 0);
+    assert_eq!(statuses(lb1, "web2:8000", "/plan"), "200");
+}

@@ -1,0 +1,50 @@
+//! Next.js, whose update changes the names of a style sheet and of a script.
+
+use baton_tests::browser::Action::{Open, See};
+use baton_tests::lab::Lab;
+use baton_tests::lab::laptop::{LAPTOP, PROJECT};
+
+use super::{Database, Journey};
+use crate::gallery::fetch;
+
+/// Builds both versions on this machine, because a lab reaches no index of packages.
+const BUILD: &str = r#"mkdir -p ../next/pages ../next/public && cd ../next && export NEXT_TELEMETRY_DISABLED=1
+    echo '{"scripts": {"build": "next build"}}' >package.json && touch public/favicon.ico
+    echo 'module.exports = { output: "standalone" }' >next.config.js
+    echo 'import "../style.css"; export default ({ Component }) => <Component />' >pages/_app.js
+    npm install --silent next@15.1.6 react@19.0.0 react-dom@19.0.0
+    for edition in first second; do
+        echo "p::after { content: '$edition' }" >style.css
+        echo "import { useEffect, useState } from 'react'
+            export default function Page() {
+                const [state, setState] = useState('loads'); useEffect(() => setState('runs'), []); return <p>$edition edition {state}</p>
+            }" >pages/index.js
+        npm run build && cp -r .next/static .next/standalone/.next/ && cp -r public .next/standalone && mv .next/standalone ../files/$edition || exit
+    done
+    cd ../files"#;
+
+fn project(lab: &Lab) -> bool {
+    fetch(&lab[LAPTOP], BUILD, "/home/ann/built");
+    lab[LAPTOP]
+        .output(&format!("cp -a /home/ann/built/first/. {PROJECT} && chown -R ann: /home/ann"));
+    for server in ["web1", "web2"] {
+        lab[server].output("apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends nodejs");
+    }
+    true
+}
+
+#[test]
+fn no_page_of_next_js_lacks_a_file_in_an_update_and_a_rollback() {
+    Journey {
+        packages: &["--no-install-recommends nodejs"],
+        database: Database::None,
+        project,
+        after_new: "grep server.js baton.toml",
+        after_deploy: "true",
+        uploads: None,
+        first: &[Open("/")],
+        round: &[Open("/"), Open("/"), See("edition")],
+        update: ("rm -r .next && cp -a ../built/second/.next .", "/"),
+    }
+    .take();
+}
