@@ -47,6 +47,16 @@ impl Published<'_> {
             .unwrap_or_default()
     }
 
+    /// Returns an entry of `closed` that covers no file, and would cover a public one if it began at the root.
+    fn misplaced_entry(&self, files: &[PathBuf]) -> Option<&String> {
+        let covers = |entry: &str, path: &Path| closes(entry, &path.to_string_lossy());
+        self.rules.closed.iter().find(|entry| {
+            let public = files.iter().filter(|path| self.is_public(path));
+            let mut inside = public.filter_map(|path| path.strip_prefix(self.root()).ok());
+            !files.iter().any(|path| covers(entry, path)) && inside.any(|path| covers(entry, path))
+        })
+    }
+
     fn is_public(&self, path: &Path) -> bool {
         let Ok(inside) = path.strip_prefix(self.root()) else { return false };
         let (text, name) =
@@ -99,6 +109,12 @@ pub(super) fn tell(
         caller.console.warn(&format!(
             "warning: these files become public, and look private: {}. Add them to `exclude`, or to `closed` under [files] in baton.toml{how}",
             named(&private)
+        ));
+    }
+    if let Some(entry) = new.misplaced_entry(files) {
+        caller.console.warn(&format!(
+            "warning: /{entry} stays public, because the paths of `closed` begin at the top of the release. Write \"{}/{entry}\"",
+            new.root()
         ));
     }
     let own = site::own_lines(group).read_dir().into_iter().flatten().flatten();

@@ -131,11 +131,12 @@ impl<'a> Contract<'a> {
         let files = (!self.sources.is_empty())
             .then(|| (format!(r"~*^(GET|HEAD) \S* \S+ [^? ]*\.({PAGE_FILES})[? ]"), "file"));
         let patterns = [(format!("~*{path}(%2f|//)"), "''")].into_iter().chain(files).chain([
-            (format!(r"~{path}(%|/\.)"), "''"),
+            (format!(r"~{path}(/\.|[^-\w/.~:@,;=+*!&()? ])"), "''"),
             (r"~* \S*text/event-stream".to_owned(), "stream"),
             (format!(r"~{path}\.\w{{2,5}}[? ]"), "''"),
             (r"~^\S+ on HTTP/1".to_owned(), "stream"),
         ]);
+        let patterns = patterns.filter(|_| !self.own.binds_location());
         let lines =
             String::from_iter(patterns.map(|(pattern, way)| format!("    '{pattern}' {way};\n")));
         format!(

@@ -53,6 +53,8 @@ pub struct OwnLines {
     lines: Vec<(Place, String, String)>,
     /// Endings of the files whose media type the block `http` knows.
     endings: Vec<String>,
+    /// Whether the location has a line that holds only in that very block.
+    binds_location: bool,
 }
 
 impl OwnLines {
@@ -71,7 +73,12 @@ impl OwnLines {
     pub fn of(main: &Texts, server: &Texts, location: &Texts) -> Self {
         let [main, server, location] = [main, server, location].map(syntax::read);
         let blocks = main.all("http").map(|http| (Place::Http, http));
-        let mut own = Self::default();
+        let is_step =
+            |line: &Directive<'_>| ["return", "set", "rewrite", "break"].contains(&line.word(0));
+        let has_settings = |condition: &Directive<'_>| !condition.block.iter().all(is_step);
+        let binds_location =
+            location.all("if").any(has_settings) || location.all("try_files").next().is_some();
+        let mut own = Self { binds_location, ..Self::default() };
         for (place, block) in blocks.chain([(Place::Server, &server), (Place::Location, &location)])
         {
             let lines = block.block.iter().filter(|line| !is_batons(line.file));
@@ -103,6 +110,11 @@ impl OwnLines {
         self.lines.iter().any(|line| {
             line.0 == place && line.1 == directive && line.2.eq_ignore_ascii_case(header)
         })
+    }
+
+    /// Returns whether the location has a line that no inner location inherits, such as `add_header` in an `if`.
+    pub fn binds_location(&self) -> bool {
+        self.binds_location
     }
 
     /// Returns whether nginx knows the media type of files with this ending.

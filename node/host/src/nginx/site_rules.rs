@@ -130,11 +130,9 @@ impl Facts<'_> {
             let _ = writeln!(text, "{usual}types {{{unknown} }}");
         }
         text += &self.release_lines();
-        let directory = match own.has_in_site(&["index", "autoindex"]) {
-            true => "-d $request_filename",
-            false => "-f $request_filename/index.html",
-        };
-        let _ = writeln!(text, "if ({directory}) {{ set $baton_directory yes; }}");
+        if own.has_in_site(&["index", "autoindex"]) {
+            text += "if (-d $request_filename) { set $baton_directory yes; }\n";
+        }
         let _ = writeln!(
             text,
             "if ($uri ~* \"\\.({PAGE_FILES})$\") {{ set $baton_expires off; set $baton_fallback $baton_front; }}"
@@ -172,6 +170,12 @@ impl Facts<'_> {
             }
         }
         text += "set $baton_root $baton_site$baton_prefix;\n";
+        if self.kind == Site::Php {
+            // nginx looks for a directory's index only with these methods.
+            text += "set $baton_index '';\n\
+                     if ($request_method !~ ^(GET|HEAD|POST)$) { set $baton_index $request_filename/index.php; }\n\
+                     if (-f $baton_index) { rewrite /$ ${uri}index.php; }\n";
+        }
         let closed =
             releases.flat_map(|(name, rules)| rules.closed.iter().map(move |entry| (name, entry)));
         for (position, (name, entry)) in closed.enumerate() {
@@ -204,10 +208,10 @@ impl Facts<'_> {
                 let _ = writeln!(text, "if ({peer} ~ \"^{address}$\") {{ set $baton_proxy yes; }}");
             }
         }
-        if !has_real_ip {
-            text += "set $baton_forwarded_for $http_x_forwarded_for;\n";
+        text + match has_real_ip {
+            true => "if ($remote_addr != $realip_remote_addr) { set $baton_proxy yes; }\n",
+            false => "set $baton_forwarded_for $http_x_forwarded_for;\n",
         }
-        text
     }
 }
 

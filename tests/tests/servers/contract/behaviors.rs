@@ -12,7 +12,7 @@ const FIRST: &str =
 
 /// Name of each behavior, and a line that prints what the client sees. `c` is curl, and `$U` the address of the site.
 #[rustfmt::skip]
-const BEHAVIORS: [(&str, &str); 33] = [
+const BEHAVIORS: [(&str, &str); 36] = [
     ("a page", "c $U/a/page"),
     ("HEAD", "c -I -o /dev/null -w '%{http_code}' $U/a"),
     ("a form", "c -d a=1 $U/a"),
@@ -31,6 +31,9 @@ const BEHAVIORS: [(&str, &str); 33] = [
     ("a password", "c -u ann:pw \"$U/?do=header&name=authorization\""),
     ("a range", "c -r 2-5 \"$U/?do=header&name=range\""),
     ("an encoded slash", "c $U/a%2Fb/c%40d"),
+    ("DELETE of the front page", "c -X DELETE $U/"),
+    ("a route that looks like a backup", "c $U/users/ann.old"),
+    ("a bar in the path", "c \"$U/a|b\""),
     ("two slashes", "c $U/a//b"),
     ("a path that is not ASCII", "c $U/gr%C3%BC%C3%9Fe"),
     ("signs in a query", "c -g \"$U/a?b=%2F+c&d[]=1;e\""),
@@ -189,6 +192,12 @@ fn each_site_passes_on_what_a_client_and_a_service_can_say_alone() {
         BEHIND.shell(lb1, &format!("{claims_https} -H 'Host: shop.example'")),
         "6.6.6.6 https 443"
     );
+    web1.put_file(
+        "/etc/nginx/baton-site/php/own.conf",
+        "rewrite ^/old$ /index.php?do=client last;",
+    );
+    web1.output("systemctl reload nginx");
+    client.wait_for(&format!("curl -s https://php.shop.example/old | grep -x '{me} https 443'"));
     assert_eq!(statuses(client, "https://other.shop.example", "/"), "421");
     assert_eq!(statuses(client, "-H Host:other.example http://web1:", "81 8200"), "200 200");
 }
@@ -232,10 +241,12 @@ fn a_deadly_request_ends_one_server_and_own_lines_win() {
     web1.output("systemctl start baton");
     lb1.put_file(
         "/etc/nginx/baton-domain/web/own.location",
-        "proxy_set_header X-Forwarded-Port 8443; deny 192.0.2.1;",
+        "proxy_set_header X-Forwarded-Port 8443; if ($http_origin) { add_header X-Cors on; }",
     );
     lb1.output("systemctl start baton");
     client.wait_for("curl -s 'https://shop.example/?do=client' | grep 'https 8443$'");
+    let cors = "c -o /dev/null -H 'Origin: a' -w '%header{x-cors}' $U/a";
+    assert_eq!(DOMAIN.map(|way| way.shell(client, cors)), ["on"; 2]);
     assert_eq!(statuses(client, "https://shop.example", "'/?do=slow'"), "504");
 
     // nginx takes this line only where baton has it, too. The node then drops its own.

@@ -35,7 +35,8 @@ fn a_static_site_follows_the_rules_of_its_release_also_after_a_rollback_and_on_a
     assert!(deploy(web1, "", 0).contains("become public, and look private: deploy.key"));
     assert_eq!(get("web1:8000/"), "top");
 
-    assert!(!deploy(web1, "root = 'dist'", 0).contains("look private"));
+    let said = deploy(web1, "root = 'dist'\nclosed = ['drafts']", 0);
+    assert!(said.contains("Write \"dist/drafts\"") && !said.contains("look private"), "{said}");
     lb1.wait_for("curl -sf https://shop.example | grep home");
     for site in
         ["http://web1:8000", "--http1.1 https://shop.example", "--http2 https://shop.example"]

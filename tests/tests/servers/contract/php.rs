@@ -51,7 +51,9 @@ fn roundcube_keeps_its_private_directories_closed_also_on_an_added_server() {
     let paths = "/temp/attachment /bin/update.sh /vendor/autoload.php /dump.sql.gz /index.php.bak /docker-compose.yml /a.PHP /a.phtml";
     assert_eq!(statuses(client, "web2:8000", paths), ["403"; 8].join(" "));
 
-    web1.put_file("/var/lib/baton-groups/web/public_html/uploads/shell.php", "<?php echo 6 * 7;");
+    web1.output(
+        "echo '<?php echo 6 * 7;' >/var/lib/baton-groups/web/public_html/uploads/shell.php",
+    );
     for scheme in ["http", "https"] {
         let ask = format!("-H 'X-Forwarded-Proto: {scheme}' web1:8000");
         assert_eq!(

@@ -83,7 +83,7 @@ fn the_command_that_status_names_updates_the_sites_of_0_5_0_and_keeps_own_lines(
         ),
         0,
     );
-    web1.put_file("/var/lib/baton-groups/web/uploads/shell.php", "<?php echo 6 * 7;");
+    web1.output("echo '<?php echo 6 * 7;' >/var/lib/baton-groups/web/uploads/shell.php");
     web1.put_file(
         "/etc/nginx/baton-site/web/own.conf",
         "fastcgi_read_timeout 5m; large_client_header_buffers 4 16k; location = /a { return 204; }",
