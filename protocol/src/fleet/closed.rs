@@ -35,7 +35,8 @@ mod tests {
     #[test]
     fn only_a_completed_release_closes_paths_for_the_earlier_ones() {
         let mut mesh = Mesh::at_sixth_level(2);
-        let earlier = mesh.fleet.groups()[&mesh.group].stable.unwrap();
+        mesh.complete();
+        let earlier = mesh.new;
         let closing = mesh.register_changed(7, |header| header.closed = vec!["vendor".to_owned()]);
         mesh.roll_out(closing);
         assert!(mesh.fleet.closed_later(&mesh.group).is_empty());

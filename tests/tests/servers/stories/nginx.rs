@@ -3,7 +3,7 @@
 use baton_tests::client::Client;
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::lab::{Lab, System};
-use baton_tests::package::debian_package;
+use baton_tests::package::{debian_package, uncompressed_package};
 use baton_tests::released;
 
 use crate::contract::{CERTIFICATE, name_sites};
@@ -97,8 +97,9 @@ fn the_command_that_status_names_updates_the_sites_of_0_5_0_and_keeps_own_lines(
         laptop.output("curl -s -o /dev/null -w '%{http_code} ' https://shop.example/?big -o /dev/null https://shop.example/uploads/shell.php")
     };
 
-    laptop.install_package(&debian_package());
-    typed(&lab, "baton upgrade && baton level raise", 0);
+    laptop.install_package(&uncompressed_package());
+    laptop.output("install -m 644 uncompressed.deb /srv/baton.deb");
+    typed(&lab, "baton upgrade /srv/baton.deb && baton level raise", 0);
     web1.wait_for("baton status | grep 'on lb1, web1 is that of baton 0.5'");
     assert_eq!(answers(), "502 200", "the sites have changed without a person's consent");
     typed(&lab, "echo \"closed = ['docs']\" >>baton.toml", 0);
