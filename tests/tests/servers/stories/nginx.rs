@@ -79,7 +79,7 @@ fn the_command_that_status_names_updates_the_sites_of_0_5_0_and_keeps_own_lines(
     typed(
         &lab,
         &format!(
-            "baton init acme --with dev@web1 --witness dev@lb1 && {create} && baton group set web --min-healthy 1s && baton deploy"
+            "baton init acme --with dev@web1 --witness dev@lb1 && {create} && baton group set web --min-healthy 1s --allow-downtime && baton deploy"
         ),
         0,
     );
