@@ -113,7 +113,7 @@ fn the_command_that_status_names_updates_the_sites_of_0_5_0_and_keeps_own_lines(
         "{shown}"
     );
     typed(&lab, &format!("{command} --yes"), 0);
-    web1.wait_for("baton status | grep '^All is well'");
+    web1.wait_for("baton status >said && grep '^leader  *web1' said && ! grep 'baton 0.5' said");
     baton_tests::mesh::wait("the new sites", || (answers() == "200 404").then_some(()));
     laptop.wait_for(&format!("curl -s https://shop.example/ | grep -x {}", laptop.address));
     assert_eq!(
