@@ -25,12 +25,23 @@ pub async fn notice(shared: &Shared) -> Option<Notice> {
 }
 
 /// Asks whether a new machine is to get a key, if only one server has one. Whoever has that key can run code on all servers, so only
-/// a person's answer gives it, and a command that is `unattended` does not ask.
-pub async fn ask(shared: &Shared, mesh: &Mesh, host: &str, unattended: bool) -> bool {
+/// a person's answer gives it, and a command that is `unattended` does not ask. The server that it `replaces` is no member for long,
+/// and does not count.
+pub async fn ask(
+    shared: &Shared,
+    mesh: &Mesh,
+    host: &str,
+    replaces: Option<&str>,
+    unattended: bool,
+) -> bool {
     if unattended || shared.output == Format::Json {
         return false;
     }
-    let Ok(deployers) = mesh.take::<Deployers>(Step::Deployers).await else { return false };
+    let Ok(mut deployers) = mesh.take::<Deployers>(Step::Deployers).await else { return false };
+    if let Some(dead) = replaces {
+        deployers.with_key.remove(dead);
+        deployers.unknown.remove(dead);
+    }
     let name = crate::ssh::without_user(host);
     deployers.only().filter(|only| *only != name).is_some_and(|only| {
         is_accepted(&format!("Only {only} has a key to deploy. Give one to {name}? Root there can then deploy to all servers."))

@@ -101,7 +101,7 @@ pub async fn run(
             let members = entered.iter().map(|server| (server.clone(), request.clone())).collect();
             agreement.ask_first(members, (&new, std::slice::from_ref(&request)), None).await?;
         }
-        let gives_key = crate::deployers::ask(shared, &mesh, &first, consent.yes).await;
+        let gives_key = crate::deployers::ask(shared, &mesh, &first, None, consent.yes).await;
         let mut joined = Vec::new();
         for (name, access) in new.add(shared, &mesh).await? {
             let reloads = settings.servers.contains(name.as_str());

@@ -106,7 +106,8 @@ async fn by_ssh(
     agreement.ask_first(Vec::new(), (&new, &requests), old.map(|_| name)).await?;
     let lacks_key = roles.role == MemberRole::Member
         && roles.key.as_ref().is_none_or(|rights| rights.services.is_empty());
-    let gives_key = lacks_key && crate::deployers::ask(shared, &mesh, &host, yes).await;
+    let dead = old.map(|_| name.as_str());
+    let gives_key = lacks_key && crate::deployers::ask(shared, &mesh, &host, dead, yes).await;
     if old.is_some() {
         let permit: Option<String> = mesh.take(Step::MakeRoom(name.clone())).await?;
         shared.tell(|| format!("the old {name} is out of the mesh"));
