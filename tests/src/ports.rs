@@ -6,9 +6,10 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::Mutex;
 
 /// Range below the ports that the kernel gives to outgoing connections (32768 and up by default). No connection can
-/// take a port before it is used here, however long that takes.
+/// take a port before it is used here, however long that takes. It is also below the ports of `baton demo`, which
+/// knows nothing of the claims here.
 const FIRST: u16 = 10_000;
-const COUNT: u16 = 20_000;
+const COUNT: u16 = 10_000;
 
 /// Returns a port of this host on which nobody listens. No other call returns it while this process lives, not even
 /// in another process.

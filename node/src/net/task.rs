@@ -31,6 +31,9 @@ const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Timeout for binding a listen address.
 const LISTEN_WITHIN: Duration = Duration::from_secs(5);
 
+/// Time for which a port may still be in use. A program that a killed daemon was just starting has a copy of its sockets.
+const PORT_FREE_WITHIN: Duration = Duration::from_secs(2);
+
 /// Channels on which the loop and the readers of all streams report events.
 #[derive(Clone)]
 pub(super) struct Told {
@@ -110,7 +113,13 @@ fn swarm(config: &NetConfig, places: Places) -> Result<(Swarm<Behaviour>, NodeId
 async fn listen(swarm: &mut Swarm<Behaviour>, address: SocketAddr) -> Result<u16, NetError> {
     let refused = |reason: String| NetError::Listen { address, reason };
     // libp2p would share a port with another process, so this checks first whether one uses it.
-    std::net::TcpListener::bind(address).map_err(|it| refused(it.to_string()))?;
+    let begun = Instant::now();
+    while let Err(error) = std::net::TcpListener::bind(address) {
+        if error.kind() != std::io::ErrorKind::AddrInUse || begun.elapsed() > PORT_FREE_WITHIN {
+            return Err(refused(error.to_string()));
+        }
+        tokio::time::sleep(PORT_FREE_WITHIN / 20).await;
+    }
     let listener = swarm.listen_on(multiaddr_of(address)).map_err(|it| refused(it.to_string()))?;
     let bound = async {
         loop {

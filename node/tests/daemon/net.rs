@@ -258,6 +258,16 @@ async fn a_port_in_use_is_named() {
 }
 
 #[tokio::test]
+async fn a_port_that_is_just_being_closed_is_taken() {
+    let closing = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let listen = vec![closing.local_addr().unwrap()];
+    let config = NetConfig { key_seed: [5; 32], listen: listen.clone(), open_within: OPEN_WITHIN };
+    // The start comes first, and runs until it has to wait.
+    let (net, ()) = tokio::join!(Net::start(config), async { drop(closing) });
+    assert_eq!(net.unwrap().handle.listen_addresses(), listen);
+}
+
+#[tokio::test]
 async fn twenty_nodes_make_a_full_mesh() {
     let mut nodes = Vec::new();
     for number in 1..=20 {
