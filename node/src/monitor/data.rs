@@ -12,7 +12,7 @@ use baton_files::image::Places;
 pub(super) const QUESTION: &[u8] = b"data of users";
 
 /// Time limit for an answer, which may need one of an engine.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Places of an answer that are kept. The server may be removed because somebody has broken into it.
 const PLACES_MAX: usize = 100;

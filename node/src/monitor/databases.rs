@@ -14,7 +14,7 @@ use baton_api::text::named;
 use baton_api::view::Plan;
 use baton_host::config::Config;
 use baton_service::container::rescue;
-use baton_service::container::stray::{self, StrayDatabase};
+use baton_service::container::stray::{self, StrayDatabase, Unreadable};
 use baton_service::fitness::Needs;
 
 /// Time limit for an answer. Without overlayfs, an engine compares the whole container with its image.
@@ -23,7 +23,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Paths that an advised command names.
 const ADVISED_MAX: usize = 10;
 
-type Answer = Result<Vec<StrayDatabase>, String>;
+type Answer = Result<Vec<StrayDatabase>, Unreadable>;
 
 /// Question to one server.
 #[derive(Serialize, Deserialize)]
@@ -47,7 +47,7 @@ async fn ask(node: &NodeHandle, question: &Question, server: NodeId) -> Answer {
     let question = serde_json::to_vec(question).map_err(|error| error.to_string())?;
     let answer = node.ask(server, question, ANSWER_TIMEOUT).await;
     let answer = answer.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    answer.ok_or("the server does not answer, or has an older baton")?
+    answer.ok_or_else(|| "the server does not answer, or has an older baton".to_owned())?
 }
 
 /// Adds the databases that these servers would discard to a plan: as a refusal if the group protects them, and as a warning otherwise.
@@ -73,7 +73,7 @@ pub(super) async fn add_to(
     let question = Question { databases_of: group.clone(), disposable };
     let answers =
         join_all(Vec::from_iter(servers.iter().map(|(id, _)| ask(node, &question, *id)))).await;
-    let (mut lost, mut holders) = (Vec::new(), BTreeSet::new());
+    let (mut lost, mut holders, mut texts) = (Vec::new(), BTreeSet::new(), Vec::new());
     for ((_, server), answer) in servers.into_iter().zip(answers) {
         match answer {
             Ok(found) if found.iter().any(is_lost) => {
@@ -81,12 +81,35 @@ pub(super) async fn add_to(
                 holders.insert(server);
             }
             Ok(_) => {}
-            Err(why) => plan.warnings.push(format!("on {server}: baton cannot look for databases outside the container's volumes: {why}")),
+            Err(Unreadable { why, unsaved }) => {
+                let text = format!(
+                    "on {server}: baton cannot look for databases outside the container's volumes: {why}"
+                );
+                match unsaved {
+                    Some(unsaved) => texts.push(format!(
+                        "{text}. The stopped container {unsaved} stays there for its data, so the present one cannot stay, too. Take the files that you need out of {unsaved}, and remove it"
+                    )),
+                    None => plan.warnings.push(text),
+                }
+            }
         }
     }
-    if lost.is_empty() {
-        return;
+    if !lost.is_empty() {
+        texts.push(loss(group, definition.layout.kind, &lost, holders));
     }
+    match protects && !needs.is_return && !texts.is_empty() {
+        true => plan.discarded = Some(texts.join("\n")),
+        false => plan.lost_data.extend(texts),
+    }
+}
+
+/// Describes databases that the next containers would not get.
+fn loss(
+    group: &GroupName,
+    kind: Option<GroupKind>,
+    lost: &[StrayDatabase],
+    holders: BTreeSet<String>,
+) -> String {
     let paths =
         Vec::from_iter(BTreeSet::from_iter(lost.iter().map(|database| database.path.clone())));
     let finding = format!(
@@ -94,16 +117,11 @@ pub(super) async fn add_to(
         Vec::from_iter(holders).join(", "),
         named(&paths)
     );
-    let (remedies, copies) =
-        (remedies(group, definition.layout.kind, &lost, &paths), rescue::directory(group));
-    let text = format!(
+    let (remedies, copies) = (remedies(group, kind, lost, &paths), rescue::directory(group));
+    format!(
         "{finding}.\n{remedies}\nWhen a container stops, baton keeps a copy of such a database in {}, if it has at most 1 GiB and the disk has room",
         copies.display()
-    );
-    match protects && !needs.is_return {
-        true => plan.discarded = Some(text),
-        false => plan.lost_data.push(text),
-    }
+    )
 }
 
 fn remedies(

@@ -44,6 +44,21 @@ impl StrayDatabase {
     }
 }
 
+/// Failure to look into the containers of a group.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Unreadable {
+    /// Error of the engine or the system.
+    pub why: String,
+    /// Stopped container whose databases could not be copied. No second one can stay beside it.
+    pub unsaved: Option<String>,
+}
+
+impl From<String> for Unreadable {
+    fn from(why: String) -> Self {
+        Self { why, unsaved: None }
+    }
+}
+
 /// Containers that a group has on this server.
 pub(crate) struct Containers {
     engine: Engine,
@@ -136,11 +151,10 @@ impl Containers {
 pub async fn databases(
     config: &GroupConfig,
     disposable: &[PathBuf],
-) -> Result<Vec<StrayDatabase>, String> {
-    match Containers::of(config).await? {
-        Some(containers) => containers.databases(&config.group_persist, disposable).await,
-        None => Ok(Vec::new()),
-    }
+) -> Result<Vec<StrayDatabase>, Unreadable> {
+    let Some(containers) = Containers::of(config).await? else { return Ok(Vec::new()) };
+    let found = containers.databases(&config.group_persist, disposable).await;
+    found.map_err(|why| Unreadable { why, unsaved: containers.unsaved.first().cloned() })
 }
 
 /// Returns whether the container itself has made each file of a directory. Blocks.

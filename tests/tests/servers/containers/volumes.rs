@@ -194,14 +194,40 @@ fn a_database_outside_the_volumes_is_not_lost(engine: &str, has_overlay: bool) {
     assert_eq!(shop.rescued_row("/www/last.db"), "before the crash");
     assert!(web.output("baton group show").contains("on web1: /var/lib/baton-rescued/web"));
 
-    // Without room for a copy, the container itself stays.
+    // Without room for one copy, the container itself stays, and the other database is still copied.
     shop.insert_row("/www/large.db", "too large");
+    shop.insert_row("/www/small.db", "small enough");
+    web.output(&format!("{engine} exec baton-web /busybox truncate -s 1M /www/large.db"));
     web.output(
-        "mount -t tmpfs -o size=8k none /var/lib/baton-rescued && systemctl restart baton-web",
+        "mount -t tmpfs -o size=256k none /var/lib/baton-rescued && systemctl restart baton-web",
     );
     web.wait_for("curl -sf localhost:8000");
     web.output(&format!("{engine} cp baton-web-unsaved:/www saved"));
     assert_eq!(shop.row_in("saved/large.db"), "too large");
+    assert_eq!(shop.rescued_row("/www/small.db"), "small enough");
+}
+
+#[test]
+fn a_database_of_an_adopted_container_is_copied_when_the_second_slot_takes_over() {
+    let Some(lab) = Lab::start(["web1", "lb1"]) else { return };
+    lab.install_baton();
+    let web = &lab["web1"];
+    let shop = Shop { server: web, engine: "docker" };
+    web.start_engine("docker", true);
+    web.put_file("/root/shop/Dockerfile", DOCKERFILE);
+    web.output("mkdir -p shop/www/data && cp /bin/busybox shop && echo v1 >shop/www/index.html");
+    web.output("docker build -q -t shop:v1 shop && docker run -d --name baton-web --restart always --stop-timeout 1 -p 8000:8000 shop:v1");
+    shop.insert_row("/www/orders", "before the adoption");
+    lab.form_mesh();
+    web.output("baton adopt --container baton-web -g web");
+    web.output("sed -i 's/8000:8000/${port}:8000/' /etc/baton/node.toml && baton config set groups.web.second_port 8001");
+    web.output("baton group set web --min-healthy 1s --disposable /www/orders");
+    lab.start_balancer();
+    web.put_file("/root/shop/baton.toml", "service = 'baton-web'\n[container]\n[run]\nstop_timeout = '1s'\n[ready]\nhttp = 'http://127.0.0.1:${port}/'\n");
+    shop.deploy("v2");
+    assert_eq!(web.output("curl -sf lb1"), "v2");
+    web.wait_for("! docker inspect baton-web");
+    assert_eq!(shop.rescued_row("/www/orders"), "before the adoption");
 }
 
 #[test]

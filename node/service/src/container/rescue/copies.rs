@@ -27,12 +27,30 @@ pub fn directory(group: &GroupName) -> PathBuf {
     Path::new(RESCUED).join(group.as_str())
 }
 
-/// Copy in the making. It appears whole or not at all.
+/// Reason why a file is left out of a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Excess {
+    #[error("the databases have over {} MiB", COPY_BYTES_MAX >> 20)]
+    Size,
+    #[error("a database would take over half of the free space")]
+    Room,
+}
+
+/// Result of a copy.
+pub(super) struct Copied {
+    /// Directory of the copy; `None` if it has no files.
+    pub(super) directory: Option<PathBuf>,
+    /// Reason why it lacks a file.
+    pub(super) excess: Option<Excess>,
+}
+
+/// Copy in the making. It appears at once, with each file that is within the bounds.
 pub(super) struct NewCopy {
     staging: PathBuf,
     /// Name such as `20300102T030405Z_0123456789ab_86400s`: the time, the container, and how long that had lived.
     name: String,
     bytes: u64,
+    excess: Option<Excess>,
 }
 
 impl NewCopy {
@@ -46,26 +64,28 @@ impl NewCopy {
             .parse()
             .map_or(0, |created| now.duration_since(created).as_secs().max(0));
         let name = format!("{}_{:.12}_{age}s", now.strftime("%Y%m%dT%H%M%SZ"), container.id);
-        Self { staging, name, bytes: 0 }
+        Self { staging, name, bytes: 0, excess: None }
     }
 
     pub(super) fn staging(&self) -> &Path {
         &self.staging
     }
 
-    /// Adds the file that the container has at `path`.
+    /// Adds the file that the container has at `path`, unless it exceeds a bound. A large cache must not cost the others their copy.
     pub(super) fn add(&mut self, path: &Path, size: u64, contents: impl Read) -> io::Result<()> {
-        self.bytes = self.bytes.saturating_add(size);
-        if self.bytes > COPY_BYTES_MAX {
-            return Err(io::Error::other(format!("they have over {} MiB", COPY_BYTES_MAX >> 20)));
+        if self.bytes.saturating_add(size) > COPY_BYTES_MAX {
+            self.excess = Some(Excess::Size);
+            return Ok(());
         }
         let to = self.staging.join(relative(path));
         let parents = Vec::from_iter(to.ancestors().skip(1).take_while(|parent| !parent.exists()));
         parents.iter().rev().try_for_each(|parent| Access::Private.directory(parent))?;
         let disk = rustix::fs::statvfs(&self.staging)?;
         if size > disk.f_bavail.saturating_mul(disk.f_frsize) / 2 {
-            return Err(io::Error::other("they would take over half of the free space"));
+            self.excess = Some(Excess::Room);
+            return Ok(());
         }
+        self.bytes += size;
         let mut file = Access::Private.new_file(&to)?;
         io::copy(&mut contents.take(size), &mut file)?;
         file.sync_all()?;
@@ -75,9 +95,14 @@ impl NewCopy {
             .try_for_each(|parent| File::open(parent)?.sync_all())
     }
 
-    /// Makes the copy appear, and returns its directory; `None` if it has no files.
-    pub(super) fn finish(self) -> io::Result<Option<PathBuf>> {
+    /// Makes the copy appear.
+    pub(super) fn finish(self) -> io::Result<Copied> {
+        Ok(Copied { directory: self.publish()?, excess: self.excess })
+    }
+
+    fn publish(&self) -> io::Result<Option<PathBuf>> {
         if self.bytes == 0 {
+            let _ = fs::remove_dir_all(&self.staging);
             return Ok(None);
         }
         let (directory, copy) =
@@ -90,13 +115,18 @@ impl NewCopy {
             ))
         };
         // A container whose removal has failed comes here again.
+        let earlier =
+            names()?.into_iter().find(|name| name.split('_').nth(1) == self.name.split('_').nth(1));
         if let Some(earlier) =
-            names()?.iter().find(|name| name.split('_').nth(1) == self.name.split('_').nth(1))
+            earlier.as_ref().filter(|it| self.excess.is_some() || **it == self.name)
         {
             return fs::remove_dir_all(&self.staging).map(|()| Some(directory.join(earlier)));
         }
         fs::rename(&self.staging, &copy)?;
         File::open(&directory)?.sync_all()?;
+        if let Some(earlier) = earlier {
+            let _ = fs::remove_dir_all(directory.join(earlier)); // it may lack a file
+        }
         for old in expired(names()?) {
             let _ = fs::remove_dir_all(directory.join(old)); // a worker's unit may be doing the same
         }

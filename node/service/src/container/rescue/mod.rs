@@ -20,8 +20,8 @@ use super::layer::{self, Layer, SQLITE_HEADER};
 use crate::supervisor::blocking;
 use baton_files::engine::Engine;
 use baton_files::image::files::absolute;
-use copies::NewCopy;
 pub use copies::directory;
+use copies::{Copied, NewCopy};
 
 /// Word after `baton shim` that leads here. An older baton fails on it, and does nothing.
 pub const COMMAND: &str = "rescue";
@@ -65,12 +65,24 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         ),
         Err(why) => {
             eprintln!(
-                "baton: no copy was made of databases outside the container's volumes: {why}"
+                "baton: no full copy was made of databases outside the container's volumes: {why}"
             );
             return ExitCode::FAILURE;
         }
     }
     ExitCode::SUCCESS
+}
+
+/// Copies the databases of a stopped container that no unit removes. Returns the directory of the copy, if it had any.
+///
+/// # Errors
+/// The container has databases without a copy, or may have.
+pub(crate) async fn before_removal(
+    group: &GroupName,
+    engine: Engine,
+    name: &str,
+) -> Result<Option<PathBuf>, String> {
+    rescue(group, engine, name, ANSWER_TIMEOUT).await
 }
 
 async fn rescue(
@@ -113,7 +125,11 @@ async fn rescue(
         }
     });
     let why = match copied.await {
-        Ok(Ok(copy)) => return Ok(copy),
+        Ok(Ok(Copied { directory, excess: None })) => return Ok(directory),
+        Ok(Ok(Copied { directory: None, excess: Some(excess) })) => excess.to_string(),
+        Ok(Ok(Copied { directory: Some(others), excess: Some(excess) })) => {
+            format!("{excess}. The files that fit are in {}", others.display())
+        }
         Ok(Err(why)) => why,
         Err(_) => format!("the copy has taken over {COPY_TIMEOUT:?}"),
     };
@@ -121,6 +137,9 @@ async fn rescue(
     if !is_stopped {
         return Err(why); // under another name, it would keep the port of the service
     }
+    // The restart policy of an adopted container would start it at the next boot. Podman refuses this option, and needs none.
+    let _ =
+        timeout(ANSWER_TIMEOUT / 2, engine.ask(&["update", "--restart=no", &container.id])).await;
     // The removal goes by the name. An earlier container keeps this one, so that there is one at most.
     let kept = format!("{name}{UNSAVED}");
     Err(
@@ -140,8 +159,12 @@ fn journals(database: &Path) -> [PathBuf; 2] {
     JOURNALS.map(|ending| OsString::from_iter([database.as_os_str(), ending.as_ref()]).into())
 }
 
-fn from_layer(layer: &Layer, mut copy: NewCopy) -> io::Result<Option<PathBuf>> {
-    for database in layer.databases()? {
+fn from_layer(layer: &Layer, mut copy: NewCopy) -> io::Result<Copied> {
+    let mut databases = layer.databases()?;
+    databases.sort_by_cached_key(|path| {
+        layer.open(path).and_then(|file| file.metadata()).map_or(0, |it| it.len())
+    });
+    for database in databases {
         for path in journals(&database).into_iter().chain([database]) {
             match layer.open(&path) {
                 Ok(file) => copy.add(&path, file.metadata()?.len(), file)?,
@@ -154,14 +177,10 @@ fn from_layer(layer: &Layer, mut copy: NewCopy) -> io::Result<Option<PathBuf>> {
 }
 
 /// Takes the databases from an archive of the whole container, which is slow. It is the only way to a stopped one without overlayfs.
-async fn from_export(
-    engine: Engine,
-    container: &Present,
-    copy: NewCopy,
-) -> Result<Option<PathBuf>, String> {
+async fn from_export(engine: Engine, container: &Present, copy: NewCopy) -> Result<Copied, String> {
     let written = layer::written(engine, container).await?;
     if written.is_empty() {
-        return Ok(None);
+        return Ok(Copied { directory: None, excess: None });
     }
     let (archive, pipe) = io::pipe().map_err(|error| error.to_string())?;
     let reading =

@@ -6,6 +6,7 @@ use baton_protocol::slot::Slot;
 
 use super::UnitSupervisor;
 use crate::attempts::Attempts;
+use crate::container::rescue;
 use crate::launch::{Audience, slot_link};
 use crate::settings::SETTINGS_FILE;
 use crate::systemd::socket::Socket;
@@ -113,7 +114,18 @@ impl UnitSupervisor {
         if let Some(config) = &self.launcher.config.container
             && let (Some(name), Slot::First) = (&config.name, self.launcher.slot)
         {
-            let _ = config.engine.ask(&["rm", name]).await;
+            let group = &self.launcher.group;
+            match rescue::before_removal(group, config.engine, name).await {
+                Ok(copy) => {
+                    if let Some(copy) = copy {
+                        tracing::warn!(%group, copy = %copy.display(), "the adopted container had a database outside its volumes");
+                    }
+                    let _ = config.engine.ask(&["rm", name]).await;
+                }
+                Err(error) => {
+                    tracing::warn!(%group, error, "the adopted container stays, because its databases have no full copy");
+                }
+            }
         }
     }
 
