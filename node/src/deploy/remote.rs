@@ -88,15 +88,20 @@ impl Outside {
         // Packing can take long, so first refuse what would be refused for any release.
         let plan = planned(caller, group, None).await?;
         let under_way = repetition::version_under_way(caller, request, &plan).await;
-        // A job in the queue uploads any release meanwhile.
-        let under_way = under_way.filter(|_| request.queue.is_none());
-        if under_way.is_none() {
+        if under_way.is_none() || request.queue.is_some() {
             plan::check_plan(&plan, request)?;
         }
         let release = match request.has_files() {
             true => {
-                upload(caller, server, signer, request, under_way.map(|version| (version, &plan)))
-                    .await?
+                let repeats = under_way.map(|version| (version, &plan));
+                let may_queue = repeats.is_some() && request.queue.is_some();
+                match upload(caller, server, signer, request, repeats).await {
+                    // These are other files than those under way. A job in the queue uploads them meanwhile.
+                    Err(failed) if may_queue && failed.exit == Exit::Conflict => {
+                        upload(caller, server, signer, request, None).await?
+                    }
+                    release => release?,
+                }
             }
             false => {
                 Chosen { id: request.what.clone(), version: request.what.clone(), service: None }

@@ -44,6 +44,8 @@ fn each_command_that_starts_a_rollout_ends_as_if_it_was_sent_once() {
         ("baton rollback --to v2", 3, "v2", None),
         ("baton deploy ./source-v3", 3, "v3", None),
         (&format!("{remote} deploy ./source-v4"), 3, "v4", None),
+        (&format!("{remote} deploy ./source-v2 --queue"), 3, "v2", None),
+        ("baton rollback", 3, "v4", None),
         ("baton restart", 3, "v4", None),
         ("baton restart --server n2", 1, "v4", None),
         ("printf a | baton env set KEY", 3, "v4", Some("a")),
