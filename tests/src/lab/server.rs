@@ -13,7 +13,7 @@ use crate::programs::{Ended, run};
 const RUN: &str = include_str!("run.sh");
 
 /// Enters a control group before a command starts, so that the command ends with the server.
-const ENTER: &str = r#"mkdir -p "$0" && echo $$ >"$0/cgroup.procs" && exec "$@""#;
+const ENTER: &str = r#"[ -d "$0" ] || mkdir -p "$0" && echo $$ >"$0/cgroup.procs" && exec "$@""#;
 
 /// Limit for a boot. One takes 2 s on an idle machine.
 const BOOT_WITHIN: Duration = Duration::from_secs(90);
@@ -21,8 +21,8 @@ const BOOT_WITHIN: Duration = Duration::from_secs(90);
 /// Limit for a shutdown. systemd itself kills services that do not stop within 90 s.
 const SHUTDOWN_WITHIN: Duration = Duration::from_secs(150);
 
-/// Generators of systemd for disks, consoles and the kernel's command line. They would run at each reload, and find nothing.
-const IDLE_GENERATORS: [&str; 10] = [
+/// Generators of systemd for disks, consoles, init scripts and the kernel's command line. They would run at each reload, and find nothing.
+const IDLE_GENERATORS: [&str; 11] = [
     "cryptsetup",
     "debug",
     "getty",
@@ -32,6 +32,7 @@ const IDLE_GENERATORS: [&str; 10] = [
     "rc-local",
     "run",
     "system-update",
+    "sysv",
     "veritysetup",
 ];
 

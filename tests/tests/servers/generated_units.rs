@@ -92,6 +92,11 @@ fn a_service_gets_a_user_and_secrets_and_a_changed_secret_fails_no_request() {
     step("a command has run in its environment");
 
     let client = Client::browse((balancer.address, 80).into(), 50);
+    // The service is older than its balancer.
+    balancer.wait_for(
+        "baton status | grep -F 'web1 (FORWARDED_ALLOW_IPS), web2 (FORWARDED_ALLOW_IPS)'",
+    );
+    lab["web1"].output("baton restart -g web");
     for server in web {
         server.put_file("/etc/shop.env", "STRIPE_KEY=s3cr3t-d\n");
     }

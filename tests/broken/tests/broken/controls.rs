@@ -23,7 +23,13 @@ fn rollout(nodes: usize, cap: &str, mutant: Option<&str>) -> Option<Judged> {
     let program = haproxy::find()?;
     let plan = Plan { nodes, max_unavailable: cap, program: broken(), mutant, ..Plan::default() };
     let mut trial = Trial::start(&program, plan);
-    Some(trial.under_load(RATE, 0, |mesh| mesh.deploy("v2")))
+    Some(trial.under_load(RATE, 0, |mesh| {
+        // The error guard may blame the release for the requests that the mistake fails.
+        let source = mesh.release("v2", "");
+        mesh.cli(0, &["deploy", &source, "-g", "web", "--version", "v2", "--no-error-guard"])
+            .code(0);
+        mesh.assert_version("v2");
+    }))
 }
 
 #[test]
