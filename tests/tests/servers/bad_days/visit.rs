@@ -116,8 +116,9 @@ fn waiting_commands_and_logs_name_the_cause() {
     );
 
     let said = site.baton("group create web --servers web2", 4);
-    let line = said.lines().find(|it| it.starts_with("web2 does not serve yet: "));
-    assert!(line.is_some_and(|it| it.contains("/etc/needed")), "{said}");
+    // A service that takes long to crash first only refuses connections.
+    let mut lines = said.lines().filter(|it| it.starts_with("web2 does not serve yet: "));
+    assert!(lines.any(|it| it.contains("/etc/needed")), "{said}");
 }
 
 #[test]
