@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use baton_api::exit::Failed;
 use baton_node::preparation::model::Model;
@@ -22,6 +23,9 @@ use crate::value::named;
 
 /// Number of servers that work at the same time.
 const SERVERS_AT_ONCE: usize = 8;
+
+/// Pause after the reload of a daemon. Its health path has failed meanwhile, and a balancer must take the server back before the next one fails.
+const RELOAD_PAUSE: Duration = Duration::from_secs(3);
 
 /// Options about changes to servers.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -192,7 +196,8 @@ async fn plans(servers: Vec<(Server, Request)>) -> Result<Vec<(String, Shown)>, 
         .collect())
 }
 
-/// Shows what the servers lack, asks once, and makes the changes. Returns whether there were any.
+/// Shows what the servers lack, asks once, and makes the changes, one at a time on those that are in the group already. Returns whether there
+/// were any.
 pub async fn prepare(
     shared: &Shared,
     servers: Vec<Server>,
@@ -202,16 +207,24 @@ pub async fn prepare(
     let plans =
         plans(servers.iter().map(|server| (server.clone(), request(server))).collect()).await?;
     agreement.into().ask(&plans)?;
-    let (mut names, mut steps) = (Vec::new(), Vec::new());
+    let (mut names, mut at_once, mut in_turn) = (Vec::new(), Vec::new(), Vec::new());
     for (server, (name, shown)) in
         servers.into_iter().zip(plans).filter(|(_, (_, plan))| !plan.changes.is_empty())
     {
         let step =
             Step::Prepare { request: Box::new(request(&server)), shown, reloads: server.reloads };
+        let steps = if server.reloads { &mut in_turn } else { &mut at_once };
         steps.push((server.access, step));
         names.push(name);
     }
-    on_all::<()>(steps, "Then repeat this command").await?;
+    let advice = "Then repeat this command";
+    on_all::<()>(at_once, advice).await?;
+    for (before, step) in in_turn.into_iter().enumerate() {
+        if before > 0 {
+            tokio::time::sleep(RELOAD_PAUSE).await;
+        }
+        on_all::<()>(vec![step], advice).await?;
+    }
     names.iter().for_each(|name| shared.tell(|| format!("{name}: prepared")));
     Ok(!names.is_empty())
 }
