@@ -1,5 +1,6 @@
 //! Time of day on this machine.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use baton_protocol::id::Version;
@@ -9,9 +10,16 @@ pub fn since_1970() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Returns the version of a release that nobody named: the time in seconds since 1970.
-pub fn date_version() -> Version {
-    let name = format!("t{}", since_1970().as_secs());
-    #[allow(clippy::expect_used)]
-    name.parse().expect("Invariant: a letter and digits are a name")
+/// Returns the version of a release that nobody named: the time in seconds since 1970, or the next second that is not `taken`.
+pub fn date_version(taken: impl IntoIterator<Item = Version>) -> Version {
+    let (taken, mut second) = (BTreeSet::from_iter(taken), since_1970().as_secs());
+    loop {
+        #[allow(clippy::expect_used)]
+        let version =
+            format!("t{second}").parse().expect("Invariant: a letter and digits are a name");
+        if !taken.contains(&version) {
+            return version;
+        }
+        second += 1;
+    }
 }

@@ -122,7 +122,9 @@ pub async fn run(
     let wish = Wish { service, version, origin: source.origin.as_ref(), sources, is_clean };
     let version = match wish.choose(&builds.releases) {
         Choice::Reuse(earlier) => return reuse(caller, earlier).await,
-        Choice::First => version.cloned().unwrap_or_else(date_version),
+        Choice::First => version.cloned().unwrap_or_else(|| {
+            date_version(builds.releases.iter().map(|release| release.version.clone()))
+        }),
         Choice::Again(version, earlier) => {
             caller.tell(|| {
                 let reason = match is_clean {

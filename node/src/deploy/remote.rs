@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use baton_protocol::artifact::header::Header;
 use baton_protocol::artifact::origin::Origin;
@@ -24,7 +25,7 @@ use baton_api::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest}
 use baton_api::request::Accepted;
 use baton_api::routes;
 use baton_api::view::{Plan, SeededView, bytes};
-use baton_api::wall_clock::since_1970;
+use baton_api::wall_clock::{date_version, since_1970};
 use baton_files::runnable::check_runnable;
 use baton_host::connection::connect;
 use baton_host::store::ReleaseFile;
@@ -238,11 +239,13 @@ async fn upload(
         let answer = server.send_file(routes::upload(), &source.path, uploaded(caller)).await?;
         return Chosen::uploaded(&header, answer);
     }
-    let version = request.version.clone().or_else(|| source.version.clone());
-    let version = version.map_or_else(
-        || version_of(source.origin.as_ref(), under_way.as_ref().map(|(version, _)| version)),
-        Ok,
-    )?;
+    let version = match request.version.clone().or_else(|| source.version.clone()) {
+        Some(named) => named,
+        None => {
+            version_of(source.origin.as_ref(), under_way.as_ref().map(|(version, _)| version))
+                .await?
+        }
+    };
     check(Some(&version))?;
     let new = NewRelease {
         directory: source.path.clone(),
@@ -327,12 +330,17 @@ fn uploaded(caller: &Caller) -> impl Fn(u64, u64) + Send + Sync + use<> {
 }
 
 /// Returns the version of a release that nobody named: its commit, or else the version that it may repeat, or the time.
-fn version_of(origin: Option<&Origin>, under_way: Option<&Version>) -> Result<Version, Failed> {
+async fn version_of(
+    origin: Option<&Origin>,
+    under_way: Option<&Version>,
+) -> Result<Version, Failed> {
     let commit = origin.filter(|origin| !origin.is_modified).map(Origin::short_commit);
-    let version = commit
-        .or(under_way.map(Version::as_str))
-        .map_or_else(|| format!("t{}", since_1970().as_secs()), str::to_owned);
-    version.parse().map_err(Failed::error)
+    if let Some(version) = commit.or(under_way.map(Version::as_str)) {
+        return version.parse().map_err(Failed::error);
+    }
+    // A key cannot list the versions, and the command before this one may have taken the present second.
+    tokio::time::sleep(Duration::from_millis((1000 - since_1970().subsec_millis()).into())).await;
+    Ok(date_version([]))
 }
 
 /// Finds the files of a request, and refuses those that cannot be released from here.

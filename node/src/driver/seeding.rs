@@ -222,12 +222,13 @@ impl SeedContext {
         let here = self.units.iter().filter(|unit| unit.directory == seed.source);
         let now = clock::wall();
         let headers = self.known.iter().filter_map(|signed| signed.header().ok());
+        let taken = headers.clone().map(|header| header.version);
         let headers = headers.filter(|header| !header.is_from_future(now));
         let highest = headers.map(|header| header.sequence).max();
         let request = PackRequest {
             source: seed.source.clone(),
             service: seed.service.clone(),
-            version: seed.version.clone().unwrap_or_else(date_version),
+            version: seed.version.clone().unwrap_or_else(|| date_version(taken)),
             sequence: highest.unwrap_or_default().next(),
             expires: None,
             origin: seed.origin.clone(),

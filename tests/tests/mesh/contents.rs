@@ -78,3 +78,14 @@ fn a_probe_whose_port_is_no_number_is_refused_before_any_server_gets_it() {
     let why = shell(&mesh, script).code(2).stderr;
     assert!(why.contains("\"$PORT\"") && why.contains("write ${port}"), "{why}");
 }
+
+#[test]
+fn a_release_without_a_name_does_not_take_the_version_of_other_files() {
+    let mesh = Mesh::start(1, "1");
+    mesh.release("shop", "");
+    // Each version that the clock could give it in the next seconds is taken.
+    let script = "now=$(date +%s); for n in $(seq 0 9); do baton release seed source-shop --version t$((now + n)); done >&2
+        echo new >source-shop/page; version=$(baton release seed source-shop | grep -om 1 't[0-9]\\{10\\}' | head -n 1)
+        baton release get web@$version --to files >&2; cat files/page";
+    assert_eq!(shell(&mesh, script).code(0).stdout, "new\n");
+}
