@@ -1,12 +1,13 @@
 //! Priority of tests that count failed requests. Their services and clients must not wait for another test's build.
 
-/// Weight of such a test among the others, which have 1024.
-const WEIGHT: &str = "4096";
+/// Least weight of such a test. Most others have 1024.
+const WEIGHT: u32 = 4096;
 
 /// Gives the calling test a larger share of the processors from now on, if `tests/fair-share` has put it into a control group.
 pub(crate) fn raise() {
     if let Some(file) = std::env::var_os("BATON_CPU_SHARES") {
-        std::fs::write(file, WEIGHT).unwrap();
+        let present: u32 = std::fs::read_to_string(&file).unwrap().trim().parse().unwrap();
+        std::fs::write(file, present.max(WEIGHT).to_string()).unwrap();
     }
 }
 

@@ -70,6 +70,14 @@ fn a_database_that_fails_for_all_servers_is_not_blamed_on_the_release() {
     on_both("rm /etc/down");
     site.baton("rollout show --wait", 0);
     assert_eq!(site.running(), "v2 v2");
+    a_site_below_a_path_is_visited_there(&site);
+}
+
+fn a_site_below_a_path_is_visited_there(site: &Site) {
+    site.0["lb1"].output("sed -i 's,location /,location /app/,' /etc/nginx/sites-enabled/default && systemctl reload nginx");
+    site.0["web1"].wait_for("sleep 2; baton doctor | grep shop.example/app/");
+    assert!(site.deploy("v3", "page = lambda it: 500", 3).contains("/app/ answers 500"));
+    site.deploy("v4", "front = lambda it: 500", 0);
 }
 
 #[test]
@@ -119,13 +127,4 @@ fn waiting_commands_and_logs_name_the_cause() {
     // A service that takes long to crash first only refuses connections.
     let mut lines = said.lines().filter(|it| it.starts_with("web2 does not serve yet: "));
     assert!(lines.any(|it| it.contains("/etc/needed")), "{said}");
-}
-
-#[test]
-fn a_site_below_a_path_is_visited_there() {
-    let Some(site) = Site::open(Front::Nginx) else { return };
-    site.0["lb1"].output("sed -i 's,location /,location /app/,' /etc/nginx/sites-enabled/default && systemctl reload nginx");
-    site.0["web1"].wait_for("sleep 2; baton doctor | grep shop.example/app/");
-    assert!(site.deploy("v2", "page = lambda it: 500", 3).contains("/app/ answers 500"));
-    site.deploy("v3", "front = lambda it: 500", 0);
 }

@@ -130,14 +130,12 @@ fn a_drain_waits_for_the_requests_of_haproxy_from_before_its_reload() {
     // The new process knows nothing of them.
     balancer.wait_for(&format!("{} | grep -x 0", sessions("web1")));
     assert_restart_waits_for(&lab, uploads);
+    a_reason_that_sounds_like_an_upgrade_drains_the_server(&lab);
 }
 
-#[test]
-fn a_reason_that_sounds_like_an_upgrade_drains_the_server() {
-    let Some(lab) = start(&["web1", "web2"], "") else { return };
-    deploy(&lab, "v1", "", 0);
+fn a_reason_that_sounds_like_an_upgrade_drains_the_server(lab: &Lab) {
     let check = "curl --silent --output /dev/null --write-out '%{http_code}' web2:7401/web";
     assert_eq!(lab["web1"].output(check), "200");
-    baton(&lab, "drain web2 --reason 'upgrade of baton to 0.2 by hand'", 0);
+    baton(lab, "drain web2 --reason 'upgrade of baton to 0.2 by hand'", 0);
     assert_eq!(lab["web1"].output(check), "503");
 }

@@ -6,30 +6,32 @@ use super::{assert_version, baton, build, deploy, prober, start};
 
 /// Deploys a release that fails in this way, and returns the output.
 fn fail(lab: &Lab, mode: &str) -> String {
-    build(lab, "v2", "deadline = '4s'\n");
+    build(lab, mode, "deadline = '4s'\n");
     lab["web1"].put_file("/root/build/MODE", mode);
-    baton(lab, "deploy ./build -g web --version v2", 3).stdout
+    baton(lab, &format!("deploy ./build -g web --version {mode}"), 3).stdout
+}
+
+/// Waits until the metrics show this state of the last rollout, and no other.
+fn await_metric(lab: &Lab, state: &str) {
+    let present = r#"sed -n 's/^baton_rollout_state.*state="\([^"]*\)".* 1$/\1/p'"#;
+    let states = format!("curl --silent localhost:7403/metrics | {present}");
+    lab["web1"].wait_for(&format!(r#"test "$({states})" = {state}"#));
 }
 
 #[test]
-fn a_release_that_never_gets_ready_is_rolled_back() {
+fn a_release_that_crashes_or_never_gets_ready_goes_back_with_its_last_lines() {
     let Some(lab) = start(&["web1", "web2", "web3"], "") else { return };
     deploy(&lab, "v1", "", 0);
-    let prober = prober(&lab);
-    let said = fail(&lab, "unready");
-    assert!(said.contains("no database"), "the service's own words: {said}");
-    let seen = prober.finish();
-    assert_eq!(seen.most_down, 1, "{seen:?}");
-    assert_version(&lab, "v1");
-}
-
-#[test]
-fn a_release_that_crashes_says_its_last_lines() {
-    let Some(lab) = start(&["web1", "web2"], "") else { return };
-    deploy(&lab, "v1", "", 0);
-    let said = fail(&lab, "crash");
-    assert!(said.contains("KeyError: DB_URL"), "{said}");
-    assert_version(&lab, "v1");
+    await_metric(&lab, "done");
+    for (mode, words) in [("crash", "KeyError: DB_URL"), ("unready", "no database")] {
+        let prober = prober(&lab);
+        let said = fail(&lab, mode);
+        assert!(said.contains(words), "the service's own words: {said}");
+        let seen = prober.finish();
+        assert_eq!(seen.most_down, 1, "{seen:?}");
+        assert_version(&lab, "v1");
+        await_metric(&lab, "rolled-back");
+    }
 }
 
 /// The journal stands still until the service has crashed, as it may on a busy machine.

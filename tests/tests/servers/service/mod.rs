@@ -5,7 +5,6 @@ mod failures;
 mod groups;
 mod hooks;
 mod jobs;
-mod metrics;
 mod reboot;
 mod restart;
 mod tasks;

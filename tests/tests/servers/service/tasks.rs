@@ -43,6 +43,15 @@ fn tasks_run_once_before_and_after_a_rollout_also_on_the_first_deployment() {
     assert_eq!(ledger(&lab), ["v1 migrate", "v1 clean", "v2 migrate", "v2 clean"]);
     let audit = lab["web2"].output("baton audit");
     assert!(audit.contains("task migrate of web: succeeded"), "{audit}");
+    no_server_runs_a_release_whose_task_goes_on(&lab);
+}
+
+fn no_server_runs_a_release_whose_task_goes_on(lab: &Lab) {
+    // The task fails unless every server still answers with the old version.
+    let pages: Vec<_> = webs(lab).map(|it| format!("http://{}/ready", address(it))).collect();
+    let script = format!("sleep 2; test $(curl -s {}) = v1v1", pages.join(" "));
+    deploy(lab, "v3", &task("check", "before", &script), 0);
+    assert_version(lab, "v3");
 }
 
 #[test]
@@ -84,17 +93,6 @@ fn a_failed_task_pauses_the_rollout_until_a_person_decides() {
     baton(&lab, end, 0);
     assert_version(&lab, "v4");
     assert_eq!(ledger(&lab), ["migrate"; 4], "only `task again` repeats a task");
-}
-
-#[test]
-fn no_server_runs_a_release_whose_task_goes_on() {
-    let Some(lab) = start(&["web1", "web2"], "") else { return };
-    deploy(&lab, "v1", "", 0);
-    // The task fails unless every server still answers with the old version.
-    let pages: Vec<_> = webs(&lab).map(|it| format!("http://{}/ready", address(it))).collect();
-    let script = format!("sleep 2; test $(curl -s {}) = v1v1", pages.join(" "));
-    deploy(&lab, "v2", &task("check", "before", &script), 0);
-    assert_version(&lab, "v2");
 }
 
 #[test]
