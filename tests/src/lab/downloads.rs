@@ -3,8 +3,26 @@
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use super::Server;
 use super::slot::HOME;
+use crate::programs::run;
+
+impl Server {
+    /// Puts the files that a script fetches or builds into a directory. The script runs once, in an empty directory of this host.
+    #[track_caller]
+    pub fn fetch(&self, script: &str, to: &str) {
+        let archive = cached("files", script, |directory| {
+            let work = tempfile::tempdir().unwrap();
+            let script =
+                format!(r#"mkdir files && cd files && {script} && tar -cf "$0/files.tar" ."#);
+            run(Command::new("sh").args(["-c", &script]).arg(directory).current_dir(&work)).code(0);
+        });
+        self.copy_file(&archive.join("files.tar"), "/root/files.tar");
+        self.output(&format!("mkdir -p {to} && tar -C {to} -xf files.tar && chmod -R a+rX {to}"));
+    }
+}
 
 /// Returns the directory for `key`. `fetch` fills it once, also if several tests ask at the same time.
 pub(super) fn cached(kind: &str, key: impl Hash, fetch: impl FnOnce(&Path)) -> PathBuf {
@@ -14,6 +32,8 @@ pub(super) fn cached(kind: &str, key: impl Hash, fetch: impl FnOnce(&Path)) -> P
     let lock = File::create(directory.with_extension("lock")).unwrap();
     lock.lock().unwrap();
     if !directory.exists() {
+        // With its usual share, a build of Next.js would take most of its test's time limit.
+        crate::priority::raise();
         let unfinished = directory.with_extension("unfinished");
         let _ = fs::remove_dir_all(&unfinished);
         fs::create_dir(&unfinished).unwrap();

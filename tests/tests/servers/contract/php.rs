@@ -3,7 +3,6 @@
 use baton_tests::lab::System;
 
 use super::{create, say, start, statuses};
-use crate::gallery::fetch;
 
 /// Debian's package has links to the places of the system, and the project gets the files.
 const ROUNDCUBE: &str = "apt-get download -qq roundcube-core && dpkg-deb -x roundcube-core*.deb ../deb && rm *.deb && \
@@ -14,7 +13,7 @@ const ROUNDCUBE: &str = "apt-get download -qq roundcube-core && dpkg-deb -x roun
 fn roundcube_keeps_its_private_directories_closed_also_on_an_added_server() {
     let Some(lab) = start(System::Applications, &["web1", "web2", "lb1"]) else { return };
     let (web1, client) = (&lab["web1"], &lab["lb1"]);
-    fetch(web1, ROUNDCUBE, "/root/mail");
+    web1.fetch(ROUNDCUBE, "/root/mail");
     web1.output("cd mail && mkdir vendor && echo '<?php if (get_included_files()[0] == __FILE__) echo 1;' >vendor/autoload.php && echo mail >temp/attachment && echo ok >public_html/up.txt");
     say(web1, "cd mail && baton new && cat baton.toml", 0);
     // Without a database and a mail server, Roundcube has no page that works.

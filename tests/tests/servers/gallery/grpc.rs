@@ -2,7 +2,7 @@
 
 use baton_tests::guide::{exact_steps, steps};
 
-use super::{BAD, fetch, start};
+use super::{BAD, start};
 
 const GUIDE: &str = include_str!("../../../../docs/reference/applications/grpc.md");
 
@@ -40,7 +40,7 @@ fn grpc_fails_no_call_on_a_channel_that_outlives_three_rollouts() {
     let Some(lab) = start() else { return };
     let web1 = &lab["web1"];
     let download = "python3 -m venv ../venv && ../venv/bin/pip download --quiet";
-    fetch(web1, &format!("{download} {}", PACKAGES.replace('\n', " ")), "/srv/wheels");
+    web1.fetch(&format!("{download} {}", PACKAGES.replace('\n', " ")), "/srv/wheels");
     web1.put_file("/etc/pip.conf", "[global]\nno-index = true\nfind-links = /srv/wheels\n");
     // The wheels are for this one.
     let python = web1.output("python3 -V | grep -o '3[.][0-9]*' | head -n 1");

@@ -7,13 +7,9 @@ mod next;
 mod php;
 mod scripts;
 
-use std::path::Path;
-use std::process::Command;
-
 use baton_tests::client::Client;
 use baton_tests::guide::{exact_steps, steps};
 use baton_tests::lab::{Lab, Server, System};
-use baton_tests::programs::run;
 
 /// Version whose pages fail with status 500, or are missing.
 const BAD: &str = "xx";
@@ -47,15 +43,6 @@ fn start() -> Option<Lab> {
 
 fn web_servers(lab: &Lab) -> &[Server] {
     &lab.servers()[..2]
-}
-
-/// Runs a script in an empty directory of this machine, and copies the files that it has fetched to a server.
-pub(crate) fn fetch(server: &Server, script: &str, to: &str) {
-    let directory = tempfile::tempdir().unwrap();
-    let script = format!("mkdir files && cd files && {script} && tar -cf ../files.tar .");
-    run(Command::new("sh").args(["-c", &script]).current_dir(&directory)).code(0);
-    server.copy_file(&Path::join(directory.path(), "files.tar"), "/root/files.tar");
-    server.output(&format!("mkdir -p {to} && tar -C {to} -xf files.tar && chmod -R a+rX {to}"));
 }
 
 impl Application {

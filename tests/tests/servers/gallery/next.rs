@@ -2,7 +2,7 @@
 
 use baton_tests::guide::{exact_steps, steps};
 
-use super::{fetch, start, web_servers};
+use super::{start, web_servers};
 
 const GUIDE: &str = include_str!("../../../../docs/reference/applications/next.md");
 
@@ -29,7 +29,7 @@ fn next_js_lacks_no_script_in_an_update_and_a_rollback() {
     let Some(lab) = start() else { return };
     let (web1, lb1) = (&lab["web1"], &lab["lb1"]);
     web_servers(&lab).iter().for_each(|server| _ = server.output("systemctl start nginx"));
-    fetch(web1, BUILD, "/root/shop");
+    web1.fetch(BUILD, "/root/shop");
     web1.output("mv shop/built . && mkdir shop/.next");
     steps(GUIDE, "Set it up").iter().for_each(|step| step.follow(&lab, 0));
     web1.wait_for("baton group list -o json | grep '\"members\":2'");

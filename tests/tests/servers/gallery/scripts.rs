@@ -2,7 +2,7 @@
 
 use baton_tests::lab::Server;
 
-use super::{Application, fetch, start, web_servers};
+use super::{Application, start, web_servers};
 
 const DJANGO_PACKAGES: &str =
     "django==4.2.16\ngunicorn==23.0.0\ncelery==5.4.0\nkombu==5.4.2\nredis==5.2.0\nasync-timeout\n";
@@ -50,7 +50,7 @@ fn django_with_celery_fails_no_request() {
     }
     // The servers of a lab reach no index of packages.
     let download = "python3 -m venv ../venv && ../venv/bin/pip download --quiet";
-    fetch(web1, &format!("{download} {}", DJANGO_PACKAGES.replace('\n', " ")), "/srv/wheels");
+    web1.fetch(&format!("{download} {}", DJANGO_PACKAGES.replace('\n', " ")), "/srv/wheels");
     web1.put_file("/etc/pip.conf", "[global]\nno-index = true\nfind-links = /srv/wheels\n");
     web1.output("python3 -m venv own && own/bin/pip install --quiet django && own/bin/django-admin startproject shop");
     web1.put_file("/root/settings", SETTINGS);
@@ -117,8 +117,7 @@ fn edit_version(server: &Server, version: &str) {
 fn express_with_websockets_fails_no_request() {
     let Some(lab) = start() else { return };
     let web1 = &lab["web1"];
-    fetch(
-        web1,
+    web1.fetch(
         "echo {} >package.json && npm install --silent express@4.21.1 ws@8.18.0",
         "/root/shop",
     );

@@ -5,7 +5,6 @@ use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::{LAPTOP, PROJECT};
 
 use super::{Database, Journey};
-use crate::gallery::fetch;
 
 /// Builds both versions on this machine, because a lab reaches no index of packages.
 const BUILD: &str = r#"mkdir -p ../next/pages ../next/public && cd ../next && export NEXT_TELEMETRY_DISABLED=1
@@ -24,7 +23,7 @@ const BUILD: &str = r#"mkdir -p ../next/pages ../next/public && cd ../next && ex
     cd ../files"#;
 
 fn project(lab: &Lab) -> bool {
-    fetch(&lab[LAPTOP], BUILD, "/home/ann/built");
+    lab[LAPTOP].fetch(BUILD, "/home/ann/built");
     lab[LAPTOP]
         .output(&format!("cp -a /home/ann/built/first/. {PROJECT} && chown -R ann: /home/ann"));
     for server in ["web1", "web2"] {
