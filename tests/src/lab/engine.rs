@@ -25,21 +25,20 @@ impl Server {
     /// Sets up `docker` or `podman`. Without a bridge, containers need the network of the server.
     #[track_caller]
     pub fn start_engine(&self, engine: &str, has_bridge: bool) {
-        // The disk of a server is an overlay, and cannot hold another one.
         if engine == "podman" {
             self.put_file(
                 "/etc/containers/containers.conf",
                 "[containers]\npids_limit = 0\n[engine]\nruntime = 'runc'\n",
             );
-            let storage = "[storage]\ndriver = 'vfs'\nrunroot = '/run/containers/storage'\ngraphroot = '/var/lib/containers/storage'\n";
+            let storage = "[storage]\ndriver = 'overlay'\nrunroot = '/run/containers/storage'\ngraphroot = '/var/lib/containers/storage'\n";
             self.put_file("/etc/containers/storage.conf", storage);
-            self.shell("rm -rf /etc/cni/net.d/* /var/lib/containers").code(0);
+            self.shell("rm -rf /etc/cni/net.d/*").code(0);
             return;
         }
         let network = if has_bridge { "" } else { r#", "iptables": false, "bridge": "none""# };
         self.put_file(
             "/etc/docker/daemon.json",
-            format!(r#"{{ "storage-driver": "vfs"{network} }}"#),
+            format!(r#"{{ "storage-driver": "overlay2"{network} }}"#),
         );
         // Tests kill the engine more often than its unit allows.
         self.put_file(
@@ -49,12 +48,12 @@ impl Server {
         self.shell("systemctl daemon-reload && systemctl start docker").code(0);
     }
 
-    /// Lets an engine that has no images yet use overlayfs, as it does on real servers. Its storage then does not outlast a boot.
+    /// Lets an engine that has no images yet copy whole layers, as it does on a disk that cannot hold an overlay.
     #[track_caller]
-    pub fn use_overlay(&self, engine: &str) {
+    pub fn use_vfs(&self, engine: &str) {
         self.output(match engine {
-            "podman" => "rm -rf /run/containers /run/libpod && mount --mkdir -t tmpfs none /var/lib/containers && sed -i s/vfs/overlay/ /etc/containers/storage.conf",
-            _ => "systemctl stop docker && mount -t tmpfs none /var/lib/docker && sed -i s/vfs/overlay2/ /etc/docker/daemon.json && systemctl start docker",
+            "podman" => "rm -rf /run/containers /run/libpod && mount -t tmpfs none /var/lib/containers && sed -i s/overlay/vfs/ /etc/containers/storage.conf",
+            _ => "systemctl stop docker && mount -t tmpfs none /var/lib/docker && sed -i s/overlay2/vfs/ /etc/docker/daemon.json && systemctl start docker",
         });
     }
 

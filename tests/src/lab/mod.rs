@@ -98,7 +98,10 @@ impl Lab {
         let mut lab = Self { servers: Vec::new(), slot, debian, remover: Some(remover) };
 
         std::fs::create_dir(slot.directory()).map_err(|error| error.to_string())?;
-        let mount = ["-t", "tmpfs", "-o", "mode=0700", "tmpfs"];
+        // Large pages halve the time for a copy of the program, which each server gets.
+        let has_large_pages = Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+        let options = if has_large_pages { "mode=0700,huge=within_size" } else { "mode=0700" };
+        let mount = ["-t", "tmpfs", "-o", options, "tmpfs"];
         let mounted = run(Command::new("mount").args(mount).arg(slot.directory()));
         if mounted.code != 0 {
             return Err(mounted.stderr);

@@ -36,6 +36,9 @@ const IDLE_GENERATORS: [&str; 11] = [
     "veritysetup",
 ];
 
+/// Directories of the container engines below `/var/lib`. They lie beside the disk, which is an overlay and cannot hold another one.
+const STORAGES: [&str; 2] = ["docker", "containers"];
+
 /// Debian system with systemd and its own address.
 #[derive(Debug)]
 pub struct Server {
@@ -72,7 +75,7 @@ impl Server {
 
     fn create_disk(&self, debian: &Path) -> Result<(), String> {
         let directory = self.directory();
-        for part in ["changes", "work", "disk"] {
+        for part in ["changes", "work", "disk"].into_iter().chain(STORAGES) {
             std::fs::create_dir_all(directory.join(part)).map_err(|error| error.to_string())?;
         }
         let options = format!(
@@ -99,7 +102,7 @@ impl Server {
     /// Gives a server that is off a new disk.
     pub(super) fn wipe(&self, debian: &Path) -> Result<(), String> {
         run(Command::new("umount").arg("--lazy").arg(self.disk())).code(0);
-        for part in ["changes", "work"] {
+        for part in ["changes", "work"].into_iter().chain(STORAGES) {
             std::fs::remove_dir_all(self.directory().join(part))
                 .map_err(|error| error.to_string())?;
         }
@@ -155,6 +158,10 @@ impl Server {
             .args(["--resolv-conf=off", "--timezone=off", "--capability=CAP_NET_ADMIN"])
             .arg("--system-call-filter=@keyring bpf") // for containers on the server
             .arg(format!("--bind={}:/mnt/shared", shared.display())) // in place of NFS
+            .args(
+                STORAGES
+                    .map(|it| format!("--bind={}/{it}:/var/lib/{it}", self.directory().display())),
+            )
             .arg(format!("--machine={name}"))
             .arg(format!("--hostname={}", self.name))
             .arg(format!("--network-namespace-path=/run/netns/{name}"))

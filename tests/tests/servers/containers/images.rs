@@ -190,7 +190,7 @@ fn podman_loses_only_the_images_that_nobody_needs() {
 fn an_image_is_not_fetched_until_the_engine_has_room() {
     let Some(lab) = start(&["web1", "web2"], &config("docker")) else { return };
     let (web, full) = (&lab["web1"], &lab["web2"]);
-    full.output("mkdir -p /var/lib/docker && mount -t tmpfs -o size=8M tmpfs /var/lib/docker");
+    full.output("mount -t tmpfs -o size=8M tmpfs /var/lib/docker");
     webs(&lab).for_each(|server| server.start_engine("docker", false));
     web.put_file("/root/baton.toml", RELEASE);
     web.put_file("/root/shop/www/noise", baton_tests::noise(8_000_000));

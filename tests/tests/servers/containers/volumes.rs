@@ -151,8 +151,8 @@ fn a_database_outside_the_volumes_is_not_lost(engine: &str, has_overlay: bool) {
     let Some(lab) = Lab::start(["web1"]) else { return };
     lab.install_baton();
     let (web, shop) = (&lab["web1"], Shop::found(&lab["web1"], engine));
-    if has_overlay {
-        web.use_overlay(engine);
+    if !has_overlay {
+        web.use_vfs(engine);
     }
     shop.deploy("v1");
     if engine == "docker" {
