@@ -219,9 +219,11 @@ impl<'a> Contract<'a> {
     }
 
     /// Returns whether baton decides about a second attempt. nginx would also repeat a request that has just ended a service. baton
-    /// needs `error_page` for that, which would turn off a person's pages.
+    /// needs `error_page` for that, which would turn off a person's pages, and lead out of the location in which their `if` holds.
     fn retries_itself(&self) -> bool {
-        !self.own.has(&RETRIES) && !self.own.has(&["error_page", "proxy_intercept_errors"])
+        !self.own.has(&RETRIES)
+            && !self.own.has(&["error_page", "proxy_intercept_errors"])
+            && !self.own.binds_location()
     }
 
     /// Returns the lines of a block `server` that serve the group.

@@ -245,9 +245,17 @@ fn a_deadly_request_ends_one_server_and_own_lines_win() {
     );
     lb1.output("systemctl start baton");
     client.wait_for("curl -s 'https://shop.example/?do=client' | grep 'https 8443$'");
-    let cors = "c -o /dev/null -H 'Origin: a' -w '%header{x-cors}' $U/a";
-    assert_eq!(DOMAIN.map(|way| way.shell(client, cors)), ["on"; 2]);
+    client.wait_for("curl -sf web1:8000 && curl -sf web2:8000 && baton status | grep ' 2/2 '");
     assert_eq!(statuses(client, "https://shop.example", "'/?do=slow'"), "504");
+    let cors = "c -o /dev/null -H 'Origin: a' -w '%{http_code} %header{x-cors}' $U/a";
+    assert_eq!(DOMAIN.map(|way| way.shell(client, cors)), ["200 on"; 2]);
+
+    lb1.output("systemctl stop baton");
+    web1.output("systemctl stop baton baton-web");
+    assert_eq!(DOMAIN.map(|way| way.shell(client, cors)), ["200 on"; 2], "after a second attempt");
+    web1.output("systemctl start baton-web baton");
+    client.wait_for("curl -sf web1:8000");
+    lb1.output("systemctl start baton");
 
     // nginx takes this line only where baton has it, too. The node then drops its own.
     let closed =
