@@ -14,7 +14,9 @@ fn a_server_that_has_missed_a_rollback_catches_up_and_a_minority_serves_after_a_
     );
     shop.deploy("v2", "", "", 0);
 
+    // A server that is not known to be silent can get a permit, and the rollback then waits for it.
     web4.cut_power();
+    shop.await_status("web1", "no answer from web4");
     shop.baton("rollback", 0);
     let visitor = shop.visitor();
     web4.power_on();
@@ -27,6 +29,7 @@ fn a_server_that_has_missed_a_rollback_catches_up_and_a_minority_serves_after_a_
 
     // Behind a cut network, the old release has gone on running.
     web4.cut_network();
+    shop.await_status("web1", "no answer from web4");
     shop.baton("rollback --to v2", 0);
     web4.restore_network();
     within(60, "web4 follows", || shop.running("v2").len() == 4);
