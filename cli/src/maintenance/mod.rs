@@ -5,12 +5,21 @@
 pub mod permit;
 pub mod wait;
 
+use std::time::{Duration, Instant};
+
 use baton_api::caller::person;
 use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::{MaintenanceRequest, WorkReport};
 use baton_protocol::fleet::maintenance::{MaintenanceKind, UPGRADE, WorkState};
 use baton_protocol::id::{MaintenanceId, NodeName};
+use baton_protocol::limits::EVIDENCE_AGE_MAX;
+
+/// Time in which the leader has a report from after the end of a maintenance. The permit can close before the first one of a new daemon.
+const REPORTED_WITHIN: Duration = EVIDENCE_AGE_MAX.saturating_mul(2);
+
+/// Pause between two looks at the services.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Work for which a server needs a permit.
 pub enum Work {
@@ -52,6 +61,16 @@ pub async fn request(
 
 /// Checks that all services of a server are in use after its maintenance. The permit may have closed without them.
 pub async fn check_services(client: &Client, server: &str) -> Result<(), Failed> {
+    let until = Instant::now() + REPORTED_WITHIN;
+    loop {
+        match check_last_report(client, server).await {
+            Err(_) if Instant::now() < until => tokio::time::sleep(LOOK_EVERY).await,
+            result => return result,
+        }
+    }
+}
+
+async fn check_last_report(client: &Client, server: &str) -> Result<(), Failed> {
     let status = client.status().await?;
     let ill = status
         .groups
