@@ -36,9 +36,17 @@ fn go_on(lab: &Lab, frozen: &Frozen) {
     assert_kept(&frozen.shown("releases"), &json(web, "releases"), &["held_by"]);
     assert_kept(&frozen.shown("nodes"), &json(web, "nodes"), &["addresses"]);
     assert_kept(&frozen.shown("permits"), &json(web, "permits"), &["failure"]);
+    // A service behind a balancer learns of it at its next start, as the steps of the upgrade say.
+    let mut groups = json(web, "group list");
+    for group in
+        groups.as_array_mut().unwrap().iter_mut().filter(|it| it["watchers"][0].is_string())
+    {
+        let outdated = group["outdated"].as_array_mut().unwrap();
+        outdated.retain(|it| !it.as_str().unwrap().ends_with(" (FORWARDED_ALLOW_IPS)"));
+    }
     assert_kept(
         &frozen.shown("group"),
-        &json(web, "group list"),
+        &groups,
         &["last_rollout", "serving", "unavailable", "states", "job_problems"],
     );
 
