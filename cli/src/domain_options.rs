@@ -6,11 +6,11 @@ use baton_api::exit::Failed;
 use baton_api::view::Status;
 use baton_balancer::domains::certificate::{Bundle, FILE_BYTES_MAX};
 use baton_files::saved;
-use baton_node::preparation::front::Front;
 use baton_protocol::domain::Domain;
 use baton_protocol::fleet::settings::definition::Domains;
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::level::Level;
+use baton_provision::preparation::front::Front;
 
 use crate::context::Shared;
 use crate::output::tell_line;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_api::exit::Failed;
-use baton_node::preparation::model::Model;
-use baton_node::preparation::{Request, Shown};
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::id::{GroupName, NodeName};
+use baton_provision::preparation::model::Model;
+use baton_provision::preparation::{Request, Shown};
 use clap::builder::TypedValueParser;
 use futures::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;

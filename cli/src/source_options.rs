@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use baton_deploy::names_files;
 use baton_files::engine::Engine;
-use baton_node::deploy::names_files;
 use baton_protocol::id::Version;
 use baton_source::asset::AssetChoice;
 use baton_source::checksum::Checksum;

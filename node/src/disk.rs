@@ -163,7 +163,7 @@ pub fn read_copy(path: &Path) -> Result<BTreeMap<Key, Value>, DiskError> {
 }
 
 /// Replaces the state in `path` by these values, in one step. The caller syncs the directory.
-pub(crate) fn replace(path: &Path, writes: Vec<Write>) -> Result<(), DiskError> {
+pub fn replace(path: &Path, writes: Vec<Write>) -> Result<(), DiskError> {
     let new = path.with_extension("new");
     Access::Private
         .kept_file(&new)

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_node::deploy::remote::Outside;
-use baton_node::deploy::{self, Request, plan};
+use baton_deploy::remote::Outside;
+use baton_deploy::{Request, plan};
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{ServiceName, Version};
 use baton_service::adopted::changes;
@@ -115,7 +115,7 @@ impl Arguments {
         let mut caller = shared.caller();
         let (group, outside) = match shared.remote.as_slice() {
             [] => {
-                deploy::await_group(&caller, group.group.as_ref()).await;
+                baton_deploy::await_group(&caller, group.group.as_ref()).await;
                 (group.resolve(&caller.client).await?, None)
             }
             _ if ignore_freeze || self.allow_downtime => {
@@ -176,7 +176,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let direction = if ignore_freeze { Direction::Urgent } else { Direction::Forward };
     let (request, caller, outside) = arguments.resolve(shared).await?;
     let started = match outside {
-        None => deploy::begin(&caller, &request, None, direction).await?,
+        None => baton_deploy::begin(&caller, &request, None, direction).await?,
         Some(outside) => outside.begin(&caller, &request).await?,
     };
     follow(&caller, shared.output, &request.group, started, no_wait, timeout).await

@@ -8,8 +8,8 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::export::Export;
 use baton_api::request::FetchRequest;
 use baton_api::view::ReleaseView;
-use baton_node::succession::archive::Writer;
-use baton_node::succession::destination::Destination;
+use baton_backup::archive::Writer;
+use baton_backup::destination::Destination;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

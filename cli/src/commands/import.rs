@@ -5,12 +5,12 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_backup::archive::Archive;
+use baton_backup::import::{self, Offer};
 use baton_files::access::{self, Access};
 use baton_host::daemon;
 use baton_host::keys::MeshFile;
 use baton_host::store::Store;
-use baton_node::succession::archive::Archive;
-use baton_node::succession::import::{self, Offer};
 use baton_protocol::fleet::Fleet;
 use baton_protocol::id::ReleaseId;
 

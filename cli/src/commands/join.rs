@@ -4,11 +4,11 @@ use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_backup::import;
 use baton_host::daemon;
 use baton_host::keys::MeshFile;
 use baton_host::store::Store;
 use baton_node::joining::{self, JoinError};
-use baton_node::succession::import;
 use baton_protocol::id::MeshId;
 use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::token::JoinToken;

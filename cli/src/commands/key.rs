@@ -8,10 +8,10 @@ use baton_api::view::{CredentialView, local_time};
 use baton_api::wall_clock::since_1970;
 use baton_host::daemon;
 use baton_host::keys;
-use baton_node::admission::{credential, token};
 use baton_protocol::id::{GroupName, KeyName, MeshId, ServiceName};
 use baton_protocol::time::UnixTime;
 use baton_protocol::trust::credential::{Credential, Rights, Scope, SignedCredential, Signer};
+use baton_provision::admission::{credential, token};
 use serde_json::json;
 
 use crate::context::Shared;
@@ -175,7 +175,7 @@ async fn revoke(shared: &Shared, which: &str) -> Outcome {
 
 /// Stores the key from standard input, so that it appears in no list of processes and no shell history.
 async fn store(shared: &Shared) -> Outcome {
-    let (dir, mesh) = (&shared.data_dir, credential::mesh_here(&shared.caller())?);
+    let (dir, mesh) = (&shared.data_dir, keys::mesh_here(&shared.caller())?);
     if std::io::stdin().is_terminal() {
         eprintln!("Paste the key that baton key new has printed, then press Enter and Ctrl-D:");
     }

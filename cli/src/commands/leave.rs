@@ -5,9 +5,10 @@ use std::time::Duration;
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::ByPerson;
-use baton_node::admission::{credential, token};
+use baton_host::keys;
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::level::Level;
+use baton_provision::admission::token;
 use serde_json::json;
 
 use crate::context::Shared;
@@ -81,7 +82,7 @@ pub async fn run(shared: &Shared, Arguments { timeout }: Arguments) -> Outcome {
         Ok(data) if !data.places.is_empty() => left_on(&server, data).unwrap_or_default(),
         _ => ". It has not said whether it holds data of users: look at its paths of persist before you delete the machine".to_owned(),
     };
-    let key = credential::signer_here(&shared.caller()).ok().flatten().map(|it| {
+    let key = keys::signer_here(&shared.caller()).ok().flatten().map(|it| {
         format!("\nIts key {} is still valid. If others may get its disk, read: baton key remove --help", it.credential().key)
     });
     let rest = rest + &key.unwrap_or_default();

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_backup::first_format::{Migrated, migrate};
 use baton_host::daemon;
 use baton_node::succession::SuccessionError;
-use baton_node::succession::first_format::{Migrated, migrate};
 use serde_json::json;
 
 use crate::context::Shared;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use baton_api::exit::Outcome;
-use baton_node::deploy;
 use baton_protocol::id::NodeName;
 
 use crate::context::Shared;
@@ -39,6 +38,6 @@ pub struct Arguments {
 /// Requests the restart, and waits for its end.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let (caller, group) = (shared.caller(), &arguments.group.resolve(&shared.client()).await?);
-    let started = deploy::restart(&caller, group, arguments.node).await?;
+    let started = baton_deploy::restart(&caller, group, arguments.node).await?;
     follow(&caller, shared.output, group, started, arguments.no_wait, arguments.timeout).await
 }

@@ -7,9 +7,9 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::ByPerson;
 use baton_api::view::{TokenView, local_time};
 use baton_api::wall_clock::since_1970;
-use baton_node::admission::token::{self, NewToken};
 use baton_protocol::id::GroupName;
 use baton_protocol::membership::Address;
+use baton_provision::admission::token::{self, NewToken};
 use serde::Serialize;
 use serde_json::json;
 

@@ -8,7 +8,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ExitStatus};
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_node::deploy::Typed;
+use baton_deploy::Typed;
 use baton_protocol::id::ChunkHash;
 use baton_source::git::Repository;
 use rustix::process::{Pid, Signal, getpid, kill_process};

@@ -8,7 +8,7 @@ use std::process::Output;
 
 use baton_api::exit::{Failed, Outcome};
 use baton_api::view::{PastRollout, Status, bytes};
-use baton_node::deploy::Typed;
+use baton_deploy::Typed;
 use baton_protocol::trust::credential::{Rights, Scope};
 use baton_source::Source;
 use baton_source::member::may_build;

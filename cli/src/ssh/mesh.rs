@@ -6,14 +6,15 @@ use std::time::{Duration, Instant};
 use baton_api::exit::Failed;
 use baton_api::systemctl::{DAEMON_UNIT, systemctl};
 use baton_api::view::{NodeView, Status};
-use baton_node::admission::{credential, token};
+use baton_backup::import;
+use baton_host::keys;
 use baton_node::monitor::rules::{Finding, Observations, connections};
-use baton_node::preparation::model::Model;
-use baton_node::preparation::{Plan, Request, Shown, front};
-use baton_node::succession::import;
 use baton_protocol::id::{GroupName, KeyId, KeyName, NodeName};
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::Rights;
+use baton_provision::admission::{credential, token};
+use baton_provision::preparation::model::Model;
+use baton_provision::preparation::{Plan, Request, Shown, front};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -124,7 +125,7 @@ impl Step {
                 json!(credential::issue(&caller, name, rights, None).await?.to_secret_text())
             }
             Self::OwnKey => json!(
-                credential::signer_here(&caller)?
+                keys::signer_here(&caller)?
                     .map(|it| (it.credential().key, it.credential().rights.clone()))
             ),
             Self::Deployers => json!(shared.client().deployers().await?),

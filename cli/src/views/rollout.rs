@@ -9,7 +9,7 @@ use baton_api::request::Accepted;
 use baton_api::view::{
     GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState, first_line, span,
 };
-use baton_node::deploy::wait::wait;
+use baton_deploy::wait::wait;
 use baton_protocol::agent::report::{WAITS_FOR_CONNECTIONS, left_open_in_words};
 use baton_protocol::fleet::switch::SwitchStep;
 use baton_protocol::id::GroupName;

@@ -87,10 +87,7 @@ pub enum SeedError {
     #[error("{0}")]
     Incomplete(String),
     /// This host has no key to sign releases.
-    #[error(
-        "this server has no key to sign releases. Deploy on the server that founded the mesh, or make a key there (baton \
-         key new NAME --all-services --all-groups) and store it here (baton key use). If that server is lost: baton recover"
-    )]
+    #[error("{}", baton_host::keys::NOT_A_PUBLISHER)]
     NotAPublisher,
     /// The node is shutting down.
     #[error("the node is shutting down")]

@@ -12,7 +12,7 @@ use baton_protocol::trust::token::JoinToken;
 
 use crate::driver::NodeError;
 use crate::joining;
-use crate::succession::import::former_files;
+use crate::succession::former_files;
 use baton_host::config::Config;
 use baton_host::keys::{self, KeyFile, MeshFile};
 

@@ -1,11 +1,11 @@
 //! State of the mesh for people: what the leader knows, together with what only this node knows.
 
 use super::Monitor;
-use crate::follow::state;
 use crate::monitor::rules::WithNotices as _;
 use baton_api::Question;
 use baton_api::problem::Problem;
 use baton_api::view::{self, Overview, Status};
+use baton_host::follower_state;
 
 /// Returns the mesh as this node sees it, with the groups as the leader sees them.
 pub(crate) async fn status(monitor: &Monitor) -> Result<Status, Problem> {
@@ -40,7 +40,7 @@ async fn complete(
     status.unreachable = monitor.look(|this, _| view::unreachable(this, failed)).await?;
     status.refused = monitor.node.contact().refusal().map(baton_api::with_todays_names);
     let groups: Vec<_> = status.groups.iter().filter_map(|group| group.name.parse().ok()).collect();
-    status.followers = state::load(&monitor.node.data_dir, &groups);
+    status.followers = follower_state::load(&monitor.node.data_dir, &groups);
     status.undelivered = monitor.notifier.failures();
     status.full_disk = monitor.node.room.shortage();
     Ok(status.with_notices())

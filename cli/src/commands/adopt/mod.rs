@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use baton_api::exit::{Exit, Outcome};
 use baton_files::engine::Engine;
 use baton_files::paths::DEFAULT_CONFIG;
-use baton_node::adoption::{self, Request, give_back};
 use baton_protocol::id::GroupName;
+use baton_provision::adoption::{self, Request, give_back};
 
 use crate::context::Shared;
 use crate::group_option::GroupOption;

@@ -2,8 +2,8 @@
 
 use baton_api::exit::Failed;
 use baton_api::view::{NodeView, Status};
-use baton_node::adoption::Request;
 use baton_protocol::trust::certificate::MemberRole;
+use baton_provision::adoption::Request;
 
 use super::Arguments;
 use crate::laptop::Laptop;

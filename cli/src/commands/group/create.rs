@@ -7,12 +7,12 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::ByPerson;
 use baton_api::settings::{DefinitionRequest, SettingsRequest, SettingsView};
 use baton_api::view::GroupView;
-use baton_node::preparation::Request;
-use baton_node::preparation::behind::Outer;
 use baton_protocol::behind::Behind;
 use baton_protocol::fleet::settings::definition::{Builder, Definition, GroupKind, Layout};
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::level::Level;
+use baton_provision::preparation::Request;
+use baton_provision::preparation::behind::Outer;
 use serde_json::json;
 
 use super::builder;

@@ -13,13 +13,13 @@ use baton_api::request::GroupRequest;
 use baton_api::settings::{DefinitionRequest, Effects, SettingsRequest};
 use baton_api::view::GroupView;
 use baton_api::wall_clock::since_1970;
-use baton_node::preparation::Request;
 use baton_protocol::fleet::absence::ABSENT_AFTER_MIN;
 use baton_protocol::fleet::freeze::{FreezeWindow, TimeZone};
 use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::fleet::zones::Zones;
 use baton_protocol::id::{GateName, GroupName, ServiceName};
 use baton_protocol::time::UnixTime;
+use baton_provision::preparation::Request;
 use baton_service::directory::persist;
 use clap::builder::{BoolishValueParser, PossibleValue};
 

@@ -1,8 +1,8 @@
 //! `baton release seed`: makes a release, and spreads it.
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_node::build;
-use baton_node::deploy::seeding;
+use baton_deploy::build;
+use baton_deploy::seeding;
 use baton_protocol::baton_toml::service;
 use baton_protocol::id::{ServiceName, Version};
 use baton_source::Source;

@@ -11,7 +11,7 @@ use baton_api::view::{
     GateView, InstanceView, PastRollout, RolloutNode, RolloutView, TaskView, first_line, span,
 };
 use baton_api::wall_clock::since_1970;
-use baton_node::deploy::wait::wait;
+use baton_deploy::wait::wait;
 use baton_protocol::fleet::command::Order;
 use baton_protocol::id::{GroupName, PermitId};
 use serde_json::json;

@@ -6,7 +6,6 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::{Accepted, LimitsRequest};
 use baton_api::view::{PastRollout, RolloutState, RolloutView};
-use baton_node::deploy;
 use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::id::GroupName;
 
@@ -103,9 +102,14 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         None => before(&last, &past(shared, &group).await?)?,
     };
     warn(shared, &group, Some(&version)).await;
-    let started =
-        deploy::start(&caller, group.clone(), version.clone(), Direction::Back, allow_downtime)
-            .await?;
+    let started = baton_deploy::start(
+        &caller,
+        group.clone(),
+        version.clone(),
+        Direction::Back,
+        allow_downtime,
+    )
+    .await?;
     shared.tell(|| format!("{group} goes back to {version}"));
     set_limits().await?;
     follow(&caller, shared.output, &group, started, no_wait, timeout).await
@@ -115,7 +119,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 async fn warn(shared: &Shared, group: &GroupName, version: Option<&str>) {
     let client = shared.client();
     let plan =
-        tokio::time::timeout(PLANNED_WITHIN, deploy::plan::planned(&client, group, version)).await;
+        tokio::time::timeout(PLANNED_WITHIN, baton_deploy::plan::planned(&client, group, version))
+            .await;
     if let Ok(Ok(plan)) = plan {
         plan.tasks_since
             .iter()

@@ -6,9 +6,9 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::needs::NeedsRequest;
 use baton_api::settings::DefinitionRequest;
-use baton_node::preparation::Request;
-use baton_node::preparation::behind::Outer;
 use baton_protocol::id::{GroupName, NodeName};
+use baton_provision::preparation::Request;
+use baton_provision::preparation::behind::Outer;
 use serde_json::json;
 
 use crate::context::Shared;

@@ -9,9 +9,9 @@ use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::{ByPerson, QuarantineRequest, RightsRequest};
 use baton_api::view::NodeView;
-use baton_node::admission::token;
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::trust::certificate::ServerRights;
+use baton_provision::admission::token;
 use serde_json::json;
 
 use crate::context::Shared;

@@ -2,11 +2,11 @@
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_balancer::domains::Grant;
-use baton_node::preparation::Request;
-use baton_node::preparation::behind::Outer;
-use baton_node::preparation::front::Front;
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::id::GroupName;
+use baton_provision::preparation::Request;
+use baton_provision::preparation::behind::Outer;
+use baton_provision::preparation::front::Front;
 use serde_json::json;
 
 use crate::behind_options::BehindOptions;

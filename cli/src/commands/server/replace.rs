@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{NodeView, Roles, Status};
-use baton_node::admission::token;
-use baton_node::preparation::Request;
-use baton_node::preparation::front::Front;
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::membership::FULL_MESH_MAX;
 use baton_protocol::trust::certificate::MemberRole;
+use baton_provision::admission::token;
+use baton_provision::preparation::Request;
+use baton_provision::preparation::front::Front;
 use serde::Serialize;
 use serde_json::json;
 
@@ -184,11 +184,9 @@ async fn request(
         kind,
         only_builds: *builds && !serves,
         front,
-        outer: settings
-            .behind
-            .clone()
-            .filter(|_| *serves)
-            .map(|it| baton_node::preparation::behind::Outer { behind: Some(it), groups: None }),
+        outer: settings.behind.clone().filter(|_| *serves).map(|it| {
+            baton_provision::preparation::behind::Outer { behind: Some(it), groups: None }
+        }),
         ..Request::of(group)
     })
 }

@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use baton_api::exit::Failed;
-use baton_node::preparation::{Request, Shown};
+use baton_provision::preparation::{Request, Shown};
 use serde_json::json;
 
 use super::{Connected, run_all};

@@ -2,6 +2,7 @@
 
 mod file;
 pub mod first_mesh_file;
+mod here;
 mod mesh_file;
 mod signer;
 
@@ -12,6 +13,7 @@ use baton_protocol::trust::key::SecretKey;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 
 use file::{Place, put, read};
+pub use here::{NOT_A_PUBLISHER, mesh_here, signer_here};
 pub use mesh_file::{MeshFault, MeshFile, has_founded, mark_admitted, mark_founded};
 pub use signer::{appoint_signer, load_signer, store_signer};
 

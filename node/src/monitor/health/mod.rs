@@ -17,12 +17,12 @@ use baton_protocol::time::Instant;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::follow::state;
 use baton_api::health::{BalancerRemark, NodeHealth, ServiceProblem};
 use baton_balancer::HaProxy;
 use baton_files::paths::current_link;
 use baton_host::clock::wall_ms;
 use baton_host::config::Config;
+use baton_host::follower_state;
 use baton_service::fitness::Fitness;
 use baton_service::systemd;
 use reach::Target;
@@ -159,7 +159,7 @@ impl SelfCheck {
             services: self.services,
             balancer,
             remarks: self.remarks,
-            followers: state::load(&self.config.data_dir, &self.all_groups),
+            followers: follower_state::load(&self.config.data_dir, &self.all_groups),
             version: crate::VERSION.to_owned(),
             undelivered: self.undelivered,
             adopted,

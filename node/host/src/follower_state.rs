@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
 
+use crate::store::write_atomically;
 use baton_api::health::FollowerState;
-use baton_host::store::write_atomically;
 
 /// Replaces the file of the state's group.
 ///
@@ -29,7 +29,7 @@ pub fn remove(data_dir: &Path, group: &GroupName) -> io::Result<()> {
 }
 
 /// Returns the states of those groups for which this server follows a source.
-pub(crate) fn load(data_dir: &Path, groups: &[GroupName]) -> Vec<FollowerState> {
+pub fn load(data_dir: &Path, groups: &[GroupName]) -> Vec<FollowerState> {
     let load = |group| serde_json::from_slice(&std::fs::read(path(data_dir, group)).ok()?).ok();
     groups.iter().filter_map(load).collect()
 }

@@ -3,8 +3,11 @@
 //! * [`plan`]: what a deployment would do; [`seeding`]: makes the release on this server; [`wait`]: follows the rollout
 //! * `omissions`: files of the source that the service will not see; `queue`: waits for other rollouts; `repetition`: recognizes a repeated command
 //! * [`remote`]: the same from a machine outside the mesh, which has [`signed`] the release itself
+//! * [`build`]: runs the `[build]` of a source; [`follow`]: deploys each push
 
+pub mod build;
 mod exposure;
+pub mod follow;
 mod omissions;
 pub mod plan;
 mod queue;
@@ -20,7 +23,7 @@ use std::time::Duration;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{ChunkHash, GroupName, NodeName, RolloutId, ServiceName, Version};
 
-use crate::build::{self, Built, Wanted};
+use crate::build::{Built, Wanted};
 use baton_api::caller::{Caller, person};
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::{Accepted, DeployRequest, RestartRequest};

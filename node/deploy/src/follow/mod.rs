@@ -2,12 +2,11 @@
 //!
 //! * `follower`: its loop. The decisions are in `baton_protocol::follow`
 //! * `source`: what is followed; `webhook`: starts a check early; `report`: tells GitHub the results
-//! * `unit`: the systemd unit of the process; [`state`]: what the daemon learns of it
+//! * `unit`: the systemd unit of the process
 
 mod follower;
 mod report;
 mod source;
-pub mod state;
 mod unit;
 mod webhook;
 
@@ -21,6 +20,7 @@ use tokio::sync::Notify;
 
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
+use baton_host::follower_state;
 use follower::Follower;
 
 pub use unit::uninstall;
@@ -71,6 +71,6 @@ pub async fn run(caller: &Caller, settings: &Settings, end: impl Future) -> Resu
         () = follower.follow(settings.every, &trigger) => {}
         _ = end => {}
     }
-    let _ = state::remove(&caller.data_dir, &settings.group); // none before the first check
+    let _ = follower_state::remove(&caller.data_dir, &settings.group); // none before the first check
     Ok(())
 }

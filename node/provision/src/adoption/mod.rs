@@ -18,13 +18,11 @@ use baton_protocol::fleet::group::Standing;
 use baton_protocol::id::{GroupName, ReleaseId};
 use give_back::clean_up;
 
-use crate::admission::credential::signer_here;
-use crate::deploy;
-use crate::deploy::wait::wait;
 use baton_api::caller::{Caller, person};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::{ByPerson, SeedRequest, Which};
 use baton_api::view::bytes;
+use baton_deploy::wait::wait;
 use baton_files::access::Access;
 use baton_files::engine::Engine;
 use baton_files::file::replace;
@@ -32,6 +30,7 @@ use baton_files::paths::DATA_DIR;
 use baton_files::paths::current_link;
 use baton_host::config::{Config, GroupConfig};
 use baton_host::daemon;
+use baton_host::keys::signer_here;
 use baton_service::adopted::OwnFiles;
 use baton_service::systemd::unit_file;
 use baton_source::Temporary;
@@ -256,7 +255,7 @@ impl Adoption<'_> {
         self.caller
             .console
             .print(&format!("release {} = {content}; nothing was restarted", seeded.version));
-        let started = deploy::start(
+        let started = baton_deploy::start(
             self.caller,
             self.group.clone(),
             seeded.release,
@@ -380,7 +379,7 @@ async fn replace_files(caller: &Caller, group: &GroupName, state: &Path) -> Outc
 /// Restarts the service on this server alone, under a permit.
 pub async fn restart_here(caller: &Caller, group: &GroupName) -> Outcome {
     let node = daemon::admitted(caller).await?.parse().map_err(Failed::error)?;
-    let started = deploy::restart(caller, group, Some(node)).await?;
+    let started = baton_deploy::restart(caller, group, Some(node)).await?;
     wait(caller, group, started.rollout, FETCHED_WITHIN).await
 }
 

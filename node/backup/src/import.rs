@@ -12,11 +12,11 @@ use baton_protocol::trust::credential::Signer;
 use baton_protocol::trust::release;
 
 use super::archive::Archive;
-use super::{INHERITED, SuccessionError, bequeath, failed, set_aside, unreadable};
-use crate::disk::{self, STATE_FILE};
+use super::{INHERITED, SuccessionError, bequeath, failed, former_files, set_aside, unreadable};
 use baton_host::clock;
 use baton_host::keys::{self, MeshFile};
 use baton_host::store::{self, ReleaseFile, Store};
+use baton_node::disk::{self, STATE_FILE};
 
 /// File in the founder's data directory with the id of the mesh that was imported.
 const PREDECESSOR: &str = "imported-from";
@@ -115,11 +115,6 @@ impl Archive {
 /// Returns the mesh from whose archive the mesh of this founder was made.
 pub fn predecessor(data_dir: &Path) -> Option<MeshId> {
     std::fs::read_to_string(data_dir.join(PREDECESSOR)).ok()?.trim().parse().ok()
-}
-
-/// Returns the directory that keeps the files of a mesh which this server has left.
-pub(crate) fn former_files(data_dir: &Path, mesh: MeshId) -> PathBuf {
-    data_dir.join(format!("former-mesh-{}", mesh.short()))
 }
 
 /// Takes a server out of the mesh `old`, so that it can found or join its successor. Returns the directory that has its old keys and

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use baton_protocol::id::{GroupName, KeyId, KeyName, MeshId, NodeId};
+use baton_protocol::id::{GroupName, KeyId, KeyName, MeshId};
 use baton_protocol::time::UnixTime;
 use baton_protocol::trust::credential::{Credential, Rights, Scope, SignedCredential, Signer};
 use baton_protocol::trust::key::SecretKey;
@@ -11,7 +11,7 @@ use super::token;
 use baton_api::caller::{Caller, person};
 use baton_api::exit::Failed;
 use baton_api::request::CredentialRequest;
-use baton_host::keys::{self, KeyFile, MeshFile};
+use baton_host::keys;
 
 /// Makes a key with these rights, and announces it to the mesh.
 pub async fn issue(
@@ -60,17 +60,4 @@ pub async fn let_deploy(caller: &Caller, key: KeyId, group: &GroupName) -> Resul
 pub async fn announce(caller: &Caller, credential: SignedCredential) -> Result<(), Failed> {
     let request = CredentialRequest { credential, person: person() };
     caller.client.set_credential(&request).await.map(drop)
-}
-
-/// Returns the mesh that this server is in.
-pub fn mesh_here(caller: &Caller) -> Result<MeshFile, Failed> {
-    let dir = &caller.data_dir;
-    let node = keys::load_or_create(dir, KeyFile::Node).map_err(Failed::error)?;
-    let mesh = MeshFile::load(dir, NodeId(node.public())).map_err(Failed::error)?;
-    mesh.ok_or_else(|| Failed::refused("this server is in no mesh yet: baton join"))
-}
-
-/// Returns the key with which this server signs releases and orders, if it has one.
-pub fn signer_here(caller: &Caller) -> Result<Option<Signer>, Failed> {
-    keys::load_signer(&caller.data_dir, mesh_here(caller)?.mesh).map_err(Failed::refused)
 }

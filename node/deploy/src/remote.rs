@@ -15,8 +15,8 @@ use baton_protocol::trust::credential::{KnownCredentials, Rights, Scope, Signer}
 use baton_protocol::trust::release::{self, TrustedRelease};
 
 use crate::build;
-use crate::deploy::signed::{self, NewRelease, SignedRelease};
-use crate::deploy::{Request, omissions, plan, queue, repetition};
+use crate::signed::{self, NewRelease, SignedRelease};
+use crate::{Request, omissions, plan, queue, repetition};
 use baton_api::caller::{Caller, person};
 use baton_api::client::Client;
 use baton_api::client::remote::{RemoteServer, Stream};

@@ -21,10 +21,10 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
 use super::{SuccessionError, bequeath, failed, make_private, set_aside, unreadable};
-use crate::disk::{self, STATE_FILE};
 use baton_host::keys::first_mesh_file::MeshText;
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_host::store::{self, Store};
+use baton_node::disk::{self, STATE_FILE};
 use baton_service::shim::SOCKET_FILE;
 use baton_service::shim::message::write_frame;
 

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use baton_protocol::id::GroupName;
 
-use super::{Settings, state};
+use super::Settings;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::systemctl::{quoted, systemctl};
 use baton_files::access::Access;
 use baton_host::daemon::{BY_HAND, is_installed};
+use baton_host::follower_state;
 use baton_service::systemd::UNITS;
 use baton_source::git::Repository;
 
@@ -73,7 +74,7 @@ pub async fn install(
     {
         return Ok(unit);
     }
-    let _ = state::remove(&caller.data_dir, group); // that of an earlier unit, if any
+    let _ = follower_state::remove(&caller.data_dir, group); // that of an earlier unit, if any
     let started = systemctl(&["daemon-reload"])
         .and_then(|()| systemctl(&["enable", &unit]))
         .and_then(|()| systemctl(&["restart", &unit]));
@@ -100,7 +101,7 @@ pub async fn check_without_shell(caller: &Caller, group: &GroupName) {
     }
     let first_check = async {
         loop {
-            match state::load(&caller.data_dir, std::slice::from_ref(group)).pop() {
+            match follower_state::load(&caller.data_dir, std::slice::from_ref(group)).pop() {
                 Some(state) => break state.obstacle,
                 None => tokio::time::sleep(Duration::from_millis(100)).await,
             }

@@ -11,13 +11,10 @@ use baton_protocol::follow::{
 use baton_protocol::id::{GroupName, Sequence};
 use tokio::sync::Notify;
 
+use super::Settings;
 use super::report::{Reporter, State};
 use super::source::{Latest, Source};
-use super::{Settings, state};
-use crate::admission::credential::signer_here;
-use crate::deploy;
-use crate::deploy::{Request, plan};
-use crate::driver::SeedError;
+use crate::{Request, plan};
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
 use baton_api::health::FollowerState;
@@ -25,6 +22,8 @@ use baton_api::request::Accepted;
 use baton_api::view;
 use baton_api::view::{ReleaseView, RolloutState, first_line};
 use baton_host::clock;
+use baton_host::follower_state;
+use baton_host::keys::{NOT_A_PUBLISHER, signer_here};
 use baton_source::asset::AssetChoice;
 use baton_source::git::Repository;
 use baton_source::github::Github;
@@ -38,7 +37,7 @@ fn check_key(caller: &Caller, group: &GroupName) -> Result<(), Failed> {
         let may_order = rights.groups.contains(group) || rights.deployments.contains(group);
         may_order && !rights.services.is_empty()
     });
-    may_deploy.then_some(()).ok_or_else(|| Failed::refused(SeedError::NotAPublisher))
+    may_deploy.then_some(()).ok_or_else(|| Failed::refused(NOT_A_PUBLISHER))
 }
 
 /// Checks a source, and deploys what is new there.
@@ -143,7 +142,7 @@ impl<'a> Follower<'a> {
             waits: frozen.or(self.waits_for.as_ref()).map(|it| first_line(it).to_owned()),
             obstacle: failure.or(refusal).map(|it| first_line(&it).to_owned()),
         };
-        let _ = state::store(&self.caller.data_dir, &state);
+        let _ = follower_state::store(&self.caller.data_dir, &state);
     }
 
     /// Reports the result of the last deployment, and begins the next one. Returns whether a rollout is under way: then only the mesh
@@ -249,13 +248,13 @@ impl<'a> Follower<'a> {
         let request = |what| Request { after, ..Request::of(what, self.group.clone()) };
         match supply {
             Supply::Known(id, direction) => {
-                deploy::begin(self.caller, &request(id.to_string()), None, direction).await
+                crate::begin(self.caller, &request(id.to_string()), None, direction).await
             }
             Supply::New(version) => {
                 let repository = self.source.repository().at(attempt.target().reference());
                 let asset = self.source.asset();
                 let request = Request { asset, version, ..request(repository.to_string()) };
-                deploy::begin(self.caller, &request, Some(&repository), Direction::Once).await
+                crate::begin(self.caller, &request, Some(&repository), Direction::Once).await
             }
         }
     }
