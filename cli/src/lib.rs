@@ -1,35 +1,16 @@
 //! Program `baton`: the daemon and the command line. It is also a library, so that the tests can build the same
 //! program with failpoints.
 
-mod balancers;
-mod behind_options;
 mod cli;
 mod commands;
-mod context;
 mod demo;
-mod deployers;
-mod domain_options;
-mod founding;
-mod group_option;
-mod help;
 mod laptop;
-mod lost_commit;
 mod maintenance;
-mod node_config;
-mod output;
+mod options;
 mod package;
-mod preparation;
-mod progress;
-mod prompt;
-mod proxies;
-mod settings;
-mod signals;
-mod source_options;
+mod provision;
 mod ssh;
-mod succession;
 mod terminal;
-mod transfer;
-mod value;
 mod views;
 
 use std::process::ExitCode;

@@ -4,8 +4,8 @@ use baton_api::exit::Failed;
 
 use super::Command;
 use crate::commands::{config, env, group, key, level, release, server};
-use crate::context::Shared;
 use crate::laptop::relay::Feed;
+use crate::options::shared::Shared;
 
 /// Place of a command that is typed on a laptop. On a server, all commands run there.
 #[derive(Debug)]

@@ -2,8 +2,8 @@
 
 use baton_api::exit::{Exit, Outcome};
 
-use crate::context::Shared;
-use crate::output::show;
+use crate::options::shared::Shared;
+use crate::terminal::output::show;
 use crate::views::audit_in_rows;
 
 pub async fn run(shared: &Shared) -> Outcome {

@@ -12,8 +12,8 @@ use baton_host::config::{self, Config, edit};
 use baton_protocol::baton_toml::service;
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::output::{done, print_line};
+use crate::options::shared::Shared;
+use crate::terminal::output::{done, print_line};
 
 /// Time for which a reload is awaited. systemd waits for 90 s.
 const RELOADS_WITHIN: Duration = Duration::from_secs(80);
@@ -91,7 +91,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
 
 fn secret(key: &str) -> Result<String, Failed> {
     let text = match io::stdin().is_terminal() {
-        true => crate::prompt::ask_secret(&format!("Value of {key}: "))?,
+        true => crate::terminal::prompt::ask_secret(&format!("Value of {key}: "))?,
         false => file::read_secret(io::stdin()).map_err(Failed::refused)?,
     };
     match text.trim() {

@@ -4,11 +4,11 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_protocol::id::MeshName;
 use serde_json::json;
 
-use crate::context::Shared;
 use crate::laptop::projects::{self, Project};
-use crate::output::{done, tell_line};
+use crate::options::shared::Shared;
 use crate::ssh::setup::known::MeshOfServer;
 use crate::ssh::{Remote, destination};
+use crate::terminal::output::{done, tell_line};
 
 /// Let the commands in this directory, and below it, work on the mesh of these servers.
 ///

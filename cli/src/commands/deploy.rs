@@ -14,12 +14,12 @@ use baton_source::asset::AssetChoice;
 use baton_source::definition::present_project_builds;
 use baton_source::image::ImageChoice;
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
 use crate::laptop::{Laptop, relay, transfer};
-use crate::output::show;
-use crate::source_options::{AssetArguments, Files, ImageArguments};
-use crate::value::parse_duration;
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::options::source::{AssetArguments, Files, ImageArguments};
+use crate::options::value::parse_duration;
+use crate::terminal::output::show;
 use crate::views::rollout::follow;
 
 /// Roll out a project, a directory, an image, a release file or a seeded version, and wait for the end.
@@ -134,7 +134,7 @@ impl Arguments {
             && Path::new(&what).is_dir()
             && let Ok(past) = caller.client.past_rollouts(&group).await
         {
-            crate::lost_commit::warn(Path::new(&what), &past);
+            crate::views::lost_commit::warn(Path::new(&what), &past);
         }
         let request = Request {
             what,

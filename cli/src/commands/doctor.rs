@@ -4,8 +4,8 @@ use baton_api::exit::{Exit, Outcome};
 use baton_api::view::SiteView;
 use baton_node::monitor::rules::{self, Examination, Finding};
 
-use crate::context::Shared;
-use crate::output::show;
+use crate::options::shared::Shared;
+use crate::terminal::output::show;
 
 /// Checks this server, and with the help of the others the whole mesh.
 pub async fn run(shared: &Shared) -> Outcome {

@@ -9,12 +9,12 @@ use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::NodeName;
 use serde_json::json;
 
-use crate::context::Shared;
 use crate::maintenance::wait::{End, Goal, wait};
 use crate::maintenance::{Work, check_services, report, request};
-use crate::output::done;
-use crate::signals::Signals;
-use crate::value::parse_duration;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
+use crate::terminal::output::done;
+use crate::terminal::signals::Signals;
 
 /// Take a server out of service by hand, once the caps allow it.
 ///

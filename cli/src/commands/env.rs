@@ -20,15 +20,15 @@ use baton_protocol::trust::recovery;
 use baton_service::variables::dotenv::Variables;
 use clap::builder::{BoolishValueParser, TypedValueParser as _};
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
 use crate::laptop::relay::{self, Feed, Relay};
 use crate::laptop::{Laptop, transfer};
-use crate::node_config::load_config;
-use crate::output::{show, table, tell_line, yes};
-use crate::prompt::ask_secret;
-use crate::settings::{Activation, view_of};
-use crate::value::first_line_of_input;
+use crate::options::group::GroupOption;
+use crate::options::node_config::load_config;
+use crate::options::shared::Shared;
+use crate::options::value::first_line_of_input;
+use crate::provision::settings::{Activation, view_of};
+use crate::terminal::output::{show, table, tell_line, yes};
+use crate::terminal::prompt::ask_secret;
 
 /// Largest file to import, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

@@ -9,8 +9,8 @@ use baton_api::request::After;
 use baton_api::view::{first_line, local_time};
 use http_body_util::BodyExt as _;
 
-use crate::context::Shared;
-use crate::output::{Format, in_one_line, printable, tell_line};
+use crate::options::shared::Shared;
+use crate::terminal::output::{Format, in_one_line, printable, tell_line};
 
 /// How long the daemon may be away, as during its upgrade.
 const AWAY_FOR: Duration = Duration::from_secs(60);

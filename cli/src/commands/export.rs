@@ -13,12 +13,12 @@ use baton_backup::destination::Destination;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::context::Shared;
 use crate::laptop::relay::Relay;
 use crate::laptop::transfer::download as download_from;
-use crate::output::{Format, done, tell_line};
+use crate::options::shared::Shared;
 use crate::ssh::Remote;
-use crate::transfer;
+use crate::terminal::output::{Format, done, tell_line};
+use crate::views::transfer;
 
 /// Time without progress after which a release counts as one that no server has.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(30);

@@ -11,11 +11,11 @@ use baton_protocol::id::GroupName;
 use baton_source::{absolute, github};
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
-use crate::output::{done, or_dash, show, table};
-use crate::signals::Signals;
-use crate::value::parse_duration;
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
+use crate::terminal::output::{done, or_dash, show, table};
+use crate::terminal::signals::Signals;
 
 /// Deploy each push to a branch, or each release on GitHub.
 ///

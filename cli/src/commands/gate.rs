@@ -4,9 +4,9 @@ use baton_api::exit::{Exit, Outcome};
 use baton_api::view::GateState;
 use baton_protocol::id::GateName;
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
-use crate::output::show;
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::terminal::output::show;
 use crate::views::gate_in_words;
 
 /// Measure a gate of this server now, as after a stage of a rollout.

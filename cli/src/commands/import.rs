@@ -14,11 +14,11 @@ use baton_host::store::Store;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::id::ReleaseId;
 
-use crate::context::Shared;
-use crate::founding::Keys;
 use crate::laptop::relay::Feed;
 use crate::laptop::transfer;
-use crate::output::{is_affirmed, joined_or_dash, table, tell_line};
+use crate::options::shared::Shared;
+use crate::provision::founding::Keys;
+use crate::terminal::output::{is_affirmed, joined_or_dash, table, tell_line};
 
 /// Found a new mesh from an archive of `baton export`.
 ///

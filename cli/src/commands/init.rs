@@ -9,13 +9,13 @@ use baton_node::succession;
 use baton_protocol::id::{MeshName, NodeId};
 use baton_provision::admission::token;
 
-use crate::context::Shared;
-use crate::founding::{Keys, start};
 use crate::laptop::projects;
-use crate::output::{Format, is_confirmed, print_line};
+use crate::options::shared::Shared;
 use crate::package::install_if_missing;
+use crate::provision::founding::{Keys, start};
 use crate::ssh::mesh::Mesh;
 use crate::ssh::setup::Servers;
+use crate::terminal::output::{Format, is_confirmed, print_line};
 
 /// Found a mesh: from a laptop, or on this machine.
 ///

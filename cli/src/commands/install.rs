@@ -12,9 +12,9 @@ use baton_node::VERSION;
 use flate2::Compression;
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::output::{done, print_line, tell_line};
+use crate::options::shared::Shared;
 use crate::package::{self, Contents, Format, INSTALLED, Program, System};
+use crate::terminal::output::{done, print_line, tell_line};
 
 /// Install this program on this server, with the units of its daemon.
 ///

@@ -4,9 +4,9 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{JobView, RunView};
 use baton_protocol::id::{GroupName, JobName};
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
-use crate::output::{or_dash, printable, show, table};
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::terminal::output::{or_dash, printable, show, table};
 
 /// Subcommands of `baton job`.
 #[derive(Debug, clap::Subcommand)]

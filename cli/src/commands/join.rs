@@ -14,9 +14,9 @@ use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::token::JoinToken;
 use serde::Serialize;
 
-use crate::context::Shared;
 use crate::laptop::relay::{Feed, Relay};
-use crate::output::{show, tell_line};
+use crate::options::shared::Shared;
+use crate::terminal::output::{show, tell_line};
 
 /// Join a mesh with a token.
 ///
@@ -113,7 +113,8 @@ fn read_token(arguments: &Arguments) -> Result<JoinToken, Failed> {
             if io::stdin().is_terminal() {
                 eprintln!("Token from baton token:");
             }
-            crate::value::first_line_of_input().map_err(|error| failed("standard input", error))?
+            crate::options::value::first_line_of_input()
+                .map_err(|error| failed("standard input", error))?
         }
     };
     text.parse().map_err(Failed::refused)

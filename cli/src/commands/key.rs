@@ -14,9 +14,9 @@ use baton_protocol::trust::credential::{Credential, Rights, Scope, SignedCredent
 use baton_provision::admission::{credential, token};
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::output::{done, listed, short_id, show, table, yes};
-use crate::value::parse_duration;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
+use crate::terminal::output::{done, listed, short_id, show, table, yes};
 
 /// Commands about signing keys.
 #[derive(Debug, clap::Subcommand)]
@@ -36,16 +36,16 @@ pub enum Command {
         /// Name of the key, which audit log and errors show.
         name: KeyName,
         /// Service whose releases the key may sign; may be given more than once.
-        #[arg(long = "service", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<ServiceName>)]
+        #[arg(long = "service", group = "rights", value_delimiter = ',', value_parser = crate::options::value::parse_item::<ServiceName>)]
         services: Vec<ServiceName>,
         /// Let the key sign releases of every service.
         #[arg(long, conflicts_with = "services", group = "rights")]
         all_services: bool,
         /// Group to which the key may deploy releases of these services, and do nothing else; may be given more than once.
-        #[arg(long = "deploy", value_name = "GROUP", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
+        #[arg(long = "deploy", value_name = "GROUP", group = "rights", value_delimiter = ',', value_parser = crate::options::value::parse_item::<GroupName>)]
         deployments: Vec<GroupName>,
         /// Group for which the key may sign every command, such as a change of its policy; may be given more than once.
-        #[arg(long = "group", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
+        #[arg(long = "group", group = "rights", value_delimiter = ',', value_parser = crate::options::value::parse_item::<GroupName>)]
         groups: Vec<GroupName>,
         /// Let the key manage all groups and servers.
         #[arg(long, conflicts_with = "groups", group = "rights")]

@@ -7,9 +7,9 @@ use baton_balancer::configuration::{self, Applied, RELOAD, Request};
 use baton_balancer::nginx;
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
-use crate::output::{done, print_line};
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::terminal::output::{done, print_line};
 
 /// Supported load balancers.
 #[derive(Debug, clap::Subcommand)]

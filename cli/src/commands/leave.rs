@@ -11,12 +11,12 @@ use baton_protocol::level::Level;
 use baton_provision::admission::token;
 use serde_json::json;
 
-use crate::context::Shared;
 use crate::maintenance::permit::{await_permit, report_surely};
 use crate::maintenance::{Work, request};
-use crate::output::done;
-use crate::signals::Signals;
-use crate::value::parse_duration;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
+use crate::terminal::output::done;
+use crate::terminal::signals::Signals;
 use crate::views::data::left_on;
 
 /// Words by which every status names the maintenance.

@@ -6,8 +6,8 @@ use baton_api::request::ByPerson;
 use baton_api::view::LevelView;
 use baton_protocol::level::Level;
 
-use crate::context::Shared;
-use crate::output::{print_line, show};
+use crate::options::shared::Shared;
+use crate::terminal::output::{print_line, show};
 
 /// Show or raise the level of the mesh: the formats and rules that all of its servers use.
 ///

@@ -8,9 +8,9 @@ use baton_host::daemon;
 use baton_node::succession::SuccessionError;
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::node_config::load_config;
-use crate::output::done;
+use crate::options::node_config::load_config;
+use crate::options::shared::Shared;
+use crate::terminal::output::done;
 
 /// Convert the data directory of the first format, which the daemon has asked for.
 ///

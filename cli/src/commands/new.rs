@@ -6,8 +6,8 @@ use baton_api::exit::{Exit, Outcome};
 use baton_protocol::id::ServiceName;
 use baton_source::project::{self, Wanted};
 
-use crate::context::Shared;
-use crate::output::done;
+use crate::options::shared::Shared;
+use crate::terminal::output::done;
 
 /// Variables that the text names. The JSON has all.
 const NAMED_MAX: usize = 40;

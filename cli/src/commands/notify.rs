@@ -5,8 +5,8 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::monitoring::Trial;
 use baton_api::request::ByPerson;
 
-use crate::context::Shared;
-use crate::output::show;
+use crate::options::shared::Shared;
+use crate::terminal::output::show;
 
 /// Send a test message to each destination of notifications on this server.
 ///

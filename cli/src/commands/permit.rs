@@ -3,8 +3,8 @@
 use baton_api::exit::{Exit, Outcome};
 use baton_api::view::{PermitView, PurposeView};
 
-use crate::context::Shared;
-use crate::output::{or_dash, show, table, yes};
+use crate::options::shared::Shared;
+use crate::terminal::output::{or_dash, show, table, yes};
 
 /// List the open permits: which services may be down now.
 ///

@@ -17,8 +17,8 @@ use baton_protocol::trust::recovery;
 use baton_protocol::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::output::done;
+use crate::options::shared::Shared;
+use crate::terminal::output::done;
 
 /// Time in which a mesh elects a new leader after one was lost, with a margin.
 const ELECTED_WITHIN: Duration = Duration::from_secs(10);
@@ -137,7 +137,7 @@ fn recovery_key() -> Result<String, Failed> {
     if std::io::stdin().is_terminal() {
         eprintln!("Recovery key (14 groups of four letters):");
     }
-    crate::value::first_line_of_input().map_err(Failed::error)
+    crate::options::value::first_line_of_input().map_err(Failed::error)
 }
 
 /// Returns the leader of the mesh, after the time for an election.

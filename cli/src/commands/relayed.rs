@@ -9,9 +9,9 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_source::upload::cache::Cache;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::context::Shared;
-use crate::output::print_line;
+use crate::options::shared::Shared;
 use crate::ssh::mesh::Step;
+use crate::terminal::output::print_line;
 
 /// Silence after which an upload counts as lost. `sshd` may take hours to notice that.
 const SILENT_AT_MOST: Duration = Duration::from_secs(300);

@@ -5,9 +5,9 @@ use std::time::Duration;
 use baton_api::exit::Outcome;
 use baton_protocol::id::NodeName;
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
-use crate::value::parse_duration;
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
 use crate::views::rollout::follow;
 
 /// Restart a group's services, so that a changed configuration takes effect.

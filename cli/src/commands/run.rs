@@ -10,13 +10,13 @@ use baton_api::exit::{Failed, code_of};
 use baton_api::systemctl::escaped;
 use baton_service::environment::ServiceEnvironment;
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
 use crate::laptop::Laptop;
 use crate::laptop::relay::{Feed, Relay};
-use crate::signals::{Signals, unheard};
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
 use crate::ssh::mesh::Mesh;
 use crate::ssh::{Remote, destination};
+use crate::terminal::signals::{Signals, unheard};
 
 /// Passes the command on to a shell, which finds it in the directory of the release or in the search path. The shell stays,
 /// because systemd counts some signals as success.

@@ -12,8 +12,8 @@ use baton_api::wall_clock::since_1970;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
 
-use crate::context::Shared;
-use crate::output::{Format, in_one_line, or_dash, print_line, show};
+use crate::options::shared::Shared;
+use crate::terminal::output::{Format, in_one_line, or_dash, print_line, show};
 use crate::views::groups::groups_table;
 
 /// Number of servers in one state that are named. Further ones are counted.
@@ -29,7 +29,7 @@ pub async fn run(shared: &Shared) -> Outcome {
             let mut overview = shared.client().overview().await.map_err(explain)?;
             let (unshared, deployers) = tokio::join!(
                 unshared(shared, &overview.status.groups),
-                crate::deployers::notice(shared)
+                crate::provision::deployers::notice(shared)
             );
             overview.status.notices.extend(unshared.into_iter().chain(deployers));
             print_line(&in_words(&overview));

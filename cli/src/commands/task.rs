@@ -6,9 +6,9 @@ use baton_api::request::TaskRequest;
 use baton_protocol::id::TaskName;
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
-use crate::output::done;
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::terminal::output::done;
 
 /// Subcommands of `baton task`.
 #[derive(Debug, clap::Subcommand)]

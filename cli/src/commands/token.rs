@@ -13,9 +13,9 @@ use baton_provision::admission::token::{self, NewToken};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::output::{done, listed, short_id, show, table};
-use crate::value::parse_duration;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
+use crate::terminal::output::{done, listed, short_id, show, table};
 
 /// Make a token with which other machines join, or list or withdraw tokens.
 ///
@@ -64,11 +64,11 @@ struct Conditions {
     witness: bool,
     /// Group whose service the machines may run; may be given more than once. They get no other releases [default: every
     /// group, unless --balancer is given].
-    #[arg(long = "group", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
+    #[arg(long = "group", value_delimiter = ',', value_parser = crate::options::value::parse_item::<GroupName>)]
     groups: Vec<GroupName>,
     /// Group whose load balancer the machines may read; may be given more than once [default: every group, unless --group is
     /// given].
-    #[arg(long = "balancer", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
+    #[arg(long = "balancer", value_delimiter = ',', value_parser = crate::options::value::parse_item::<GroupName>)]
     balancers: Vec<GroupName>,
     /// host:port at which joining machines reach a voter; may be given more than once [default: the addresses that
     /// the voters give].

@@ -9,10 +9,10 @@ use baton_api::monitoring::Link;
 use baton_api::request::ByPerson;
 use serde_json::{Value, json};
 
-use crate::context::Shared;
 use crate::laptop::relay;
-use crate::output::done;
+use crate::options::shared::Shared;
 use crate::ssh::{Input, Remote};
+use crate::terminal::output::done;
 
 /// Print a link to the web page of this server, which signs you in.
 ///

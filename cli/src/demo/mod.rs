@@ -17,7 +17,7 @@ mod view;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::output::Format;
+use crate::terminal::output::Format;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Maximum number of nodes: each is a process with a directory of its own.

@@ -21,7 +21,7 @@ use super::processes::{Processes, said};
 use super::summary::{Summary, mib};
 use super::view::{self, View};
 use super::{haproxy, transfers, tree};
-use crate::output::Format;
+use crate::terminal::output::Format;
 
 /// Number of failed requests whose messages are shown. The first ones tell what happened.
 const FAILURES_SHOWN: usize = 5;

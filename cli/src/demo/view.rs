@@ -8,7 +8,7 @@ use baton_users::load::Served;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::tally::Tally;
-use crate::output::Format;
+use crate::terminal::output::Format;
 
 /// Interval between progress lines where there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);

@@ -12,10 +12,10 @@ use std::path::PathBuf;
 use baton_api::exit::Failed;
 use projects::Project;
 
-use crate::context::Shared;
-use crate::output::tell_line;
+use crate::options::shared::Shared;
 use crate::ssh::Remote;
 use crate::ssh::login::Login;
+use crate::terminal::output::tell_line;
 
 /// Servers through which a command reaches its mesh.
 #[derive(Clone, Debug)]

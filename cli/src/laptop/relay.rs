@@ -13,9 +13,9 @@ use baton_protocol::id::ChunkHash;
 use baton_source::git::Repository;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
-use crate::signals::{Signals, unheard};
 use crate::ssh::shell::{pass_on, quoted_bytes};
 use crate::ssh::{Input, Remote};
+use crate::terminal::signals::{Signals, unheard};
 
 /// Variable that is set for a relayed command. Its value is the id of an upload, which stands for the files that the command names.
 const RELAYED: &str = "BATON_RELAYED";

@@ -18,14 +18,14 @@ use serde_json::{Value, json};
 
 use super::Laptop;
 use super::relay::{self, Relay};
-use crate::context::Shared;
-use crate::group_option::GroupOption;
-use crate::lost_commit;
-use crate::output::tell_line;
-use crate::source_options::Files;
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::options::source::Files;
 use crate::ssh::mesh::Step;
 use crate::ssh::shell::pass_on;
 use crate::ssh::{Ended, Input, Remote, last_line};
+use crate::terminal::output::tell_line;
+use crate::views::lost_commit;
 
 /// Runs the typed command on a server, after the upload of its files if it names any. If these are to be built for a group that has a
 /// builder, that is the server. `meant_for` is the group whose release they are to replace.

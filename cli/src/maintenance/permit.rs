@@ -9,9 +9,9 @@ use baton_protocol::id::MaintenanceId;
 
 use super::wait::{End, Goal, wait};
 use super::{Work, check_services, report, request};
-use crate::context::Shared;
-use crate::output::tell_line;
-use crate::signals::Signals;
+use crate::options::shared::Shared;
+use crate::terminal::output::tell_line;
+use crate::terminal::signals::Signals;
 
 /// How long the services have to get ready after the command.
 const READY_WITHIN: Duration = Duration::from_secs(300);

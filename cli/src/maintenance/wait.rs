@@ -6,9 +6,9 @@ use baton_api::exit::Failed;
 use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_protocol::id::MaintenanceId;
 
-use crate::context::Shared;
-use crate::output::{Format, tell_line};
-use crate::signals::Signals;
+use crate::options::shared::Shared;
+use crate::terminal::output::{Format, tell_line};
+use crate::terminal::signals::Signals;
 
 /// Interval at which the maintenance is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

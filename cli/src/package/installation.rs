@@ -12,7 +12,7 @@ use flate2::Compression;
 use super::program::RUNNING;
 use super::rpm::AFTER_INSTALLATION;
 use super::{Contents, Format, INSTALLED, Kind, Manager, System, check_installed};
-use crate::context::Shared;
+use crate::options::shared::Shared;
 use crate::ssh::{Ended, Input, run_here};
 
 /// Installs these files with the system's package manager, or without one. That starts or restarts the daemon.

@@ -13,7 +13,7 @@ use baton_source::checksum::Checksum;
 use super::given::BYTES_MAX;
 use super::program::Processor;
 use super::{Package, archive};
-use crate::output::tell_line;
+use crate::terminal::output::tell_line;
 
 /// File with the checksums of a release, and its largest size.
 const CHECKSUMS: &str = "SHA256SUMS";

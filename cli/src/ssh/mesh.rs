@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
 use super::{Input, Remote};
-use crate::context::Shared;
-use crate::succession::{Succession, make_room};
+use crate::options::shared::Shared;
+use crate::provision::succession::{Succession, make_room};
 
 /// Time limit for the new servers to connect to each other and to become voters.
 const COMPLETE_WITHIN: Duration = Duration::from_secs(20);

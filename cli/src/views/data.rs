@@ -2,7 +2,7 @@
 
 use baton_api::view::ServerData;
 
-use crate::output::printable;
+use crate::terminal::output::printable;
 
 /// Returns the lines that name the data, after a line break. Returns `None` if the server has said that it has none.
 pub fn left_on(server: &str, ServerData { has_answered, places }: &ServerData) -> Option<String> {

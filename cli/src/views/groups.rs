@@ -12,8 +12,8 @@ use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::id::GateName;
 
 use super::commit_in_words;
-use crate::output::in_one_line;
-use crate::output::{joined_or_dash, or_dash, table};
+use crate::terminal::output::in_one_line;
+use crate::terminal::output::{joined_or_dash, or_dash, table};
 
 /// Formats the groups as a table.
 pub fn groups_table(groups: &[GroupView]) -> String {

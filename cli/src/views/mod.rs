@@ -3,14 +3,16 @@
 pub mod causes;
 pub mod data;
 pub mod groups;
+pub mod lost_commit;
 pub mod rollout;
 #[cfg(test)]
 pub mod samples;
+pub mod transfer;
 
 use baton_api::view::{AuditView, GateView, PastRollout, first_line, local_time};
 use baton_protocol::artifact::origin::{Origin, short_commit};
 
-use crate::output::{or_dash, table};
+use crate::terminal::output::{or_dash, table};
 
 /// Formats past rollouts as a table, with or without their groups.
 pub fn past_in_rows(past: &[PastRollout], with_groups: bool) -> String {

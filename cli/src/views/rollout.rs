@@ -16,8 +16,8 @@ use baton_protocol::id::GroupName;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use crate::output::{Format, done, in_one_line, or_dash, print_line};
-use crate::progress::bar;
+use crate::terminal::output::{Format, done, in_one_line, or_dash, print_line};
+use crate::terminal::progress::bar;
 use crate::views::causes::Causes;
 use crate::views::gate_in_words;
 

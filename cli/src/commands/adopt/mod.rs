@@ -10,9 +10,9 @@ use baton_files::paths::DEFAULT_CONFIG;
 use baton_protocol::id::GroupName;
 use baton_provision::adoption::{self, Request, give_back};
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
 use crate::laptop::relay::Relay;
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
 use crate::ssh::destination;
 use others::Others;
 

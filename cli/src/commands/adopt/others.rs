@@ -8,8 +8,8 @@ use baton_provision::adoption::Request;
 use super::Arguments;
 use crate::laptop::Laptop;
 use crate::laptop::relay::Relay;
-use crate::output::{is_confirmed, print_line};
 use crate::ssh::{Input, Remote};
+use crate::terminal::output::{is_confirmed, print_line};
 
 /// Configuration of HAProxy in the packages of all distributions.
 const HAPROXY_CONFIG: &str = "/etc/haproxy/haproxy.cfg";

@@ -15,9 +15,9 @@ use baton_node::daemon::DaemonError;
 use baton_node::driver::NodeError;
 use key_flags::KeyFlags;
 
-use crate::context::Shared;
-use crate::node_config::load_config;
-use crate::output::tell_line;
+use crate::options::node_config::load_config;
+use crate::options::shared::Shared;
+use crate::terminal::output::tell_line;
 
 /// Run the daemon until it is told to stop.
 ///
@@ -45,7 +45,7 @@ pub struct Arguments {
 /// Reads the config and runs the node.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     if arguments.example_config {
-        crate::output::print_line(&Config::example());
+        crate::terminal::output::print_line(&Config::example());
         return Ok(Exit::Done);
     }
     let Arguments { config, token, keys, .. } = arguments;

@@ -4,8 +4,8 @@ use baton_api::exit::Failed;
 use baton_protocol::id::{GroupName, KeyId, NodeName};
 use baton_protocol::trust::credential::{Rights, Scope};
 
-use crate::context::Shared;
-use crate::preparation::{self, Server};
+use crate::options::shared::Shared;
+use crate::provision::preparation::{self, Server};
 use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::setup::server::replace_key;
 use crate::ssh::setup::{Connected, Servers};

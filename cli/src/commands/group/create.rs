@@ -16,17 +16,17 @@ use baton_provision::preparation::behind::Outer;
 use serde_json::json;
 
 use super::builder;
-use crate::balancers;
-use crate::behind_options::{BehindOptions, next_step};
-use crate::context::Shared;
-use crate::domain_options::{DomainOptions, Merge};
 use crate::laptop::relay::Relay;
-use crate::output::{Format, done, tell_line};
-use crate::preparation::{self, Agreement, Consent, Server};
-use crate::settings::{await_joined, await_serving, view_of, warn_of_effects};
+use crate::options::behind::{BehindOptions, next_step};
+use crate::options::domain::{DomainOptions, Merge};
+use crate::options::shared::Shared;
+use crate::options::value::parse_item;
+use crate::provision::balancers;
+use crate::provision::preparation::{self, Agreement, Consent, Server};
+use crate::provision::settings::{await_joined, await_serving, view_of, warn_of_effects};
 use crate::ssh::destination;
 use crate::ssh::mesh::Mesh;
-use crate::value::parse_item;
+use crate::terminal::output::{Format, done, tell_line};
 
 /// Define a group for all its servers at once. Repeat the command to add to it.
 ///
@@ -387,7 +387,8 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
         let is_new = |balancer: &NodeName| {
             before.as_ref().is_none_or(|before| !before.balancers.contains(balancer.as_str()))
         };
-        let restart = crate::proxies::apply(shared, &group, balancers.iter().any(is_new)).await?;
+        let restart =
+            crate::provision::proxies::apply(shared, &group, balancers.iter().any(is_new)).await?;
         // JSON has none of the lines.
         restart.iter().filter(|_| shared.output != Format::Text).for_each(|line| tell_line(line));
         lines.extend(restart);

@@ -23,16 +23,18 @@ use baton_provision::preparation::Request;
 use baton_service::directory::persist;
 use clap::builder::{BoolishValueParser, PossibleValue};
 
-use crate::balancers;
-use crate::context::Shared;
-use crate::domain_options::{DomainOptions, Merge};
-use crate::group_option::GroupOption;
 use crate::laptop::relay::Relay;
-use crate::output::show;
-use crate::preparation::{self, Consent};
-use crate::settings::{Activation, await_joined, view_of, warn_of_effects};
+use crate::options::domain::{DomainOptions, Merge};
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::options::value::{
+    Percent, named, parse_duration, parse_item, parse_percent, percentages,
+};
+use crate::provision::balancers;
+use crate::provision::preparation::{self, Consent};
+use crate::provision::settings::{Activation, await_joined, view_of, warn_of_effects};
 use crate::ssh::mesh::Mesh;
-use crate::value::{Percent, named, parse_duration, parse_item, parse_percent, percentages};
+use crate::terminal::output::show;
 use crate::views::groups::{certificate_lines, effects_lines, groups_table, settings_lines};
 
 /// Time in which a daemon starts again after the ports or paths of one of its groups have changed.
@@ -281,7 +283,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         if !definition.persist.is_empty() {
             let view = view_of(shared, &group).await?;
             let start = if view.version.is_some() { "restart" } else { "deploy" };
-            let command = crate::settings::retry_command(&view)
+            let command = crate::provision::settings::retry_command(&view)
                 .unwrap_or_else(|| format!("baton {start} -g {group}"));
             shared.tell(|| {
                 format!("the services get new paths of persist at their next start: {command}")

@@ -11,9 +11,9 @@ use baton_protocol::id::GroupName;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::context::Shared;
-use crate::output::{done, is_affirmed};
-use crate::settings::view_of;
+use crate::options::shared::Shared;
+use crate::provision::settings::view_of;
+use crate::terminal::output::{done, is_affirmed};
 
 /// Time for which the command waits for the servers. A service has 10 s to end by default, and each of its workers too.
 const STOPPED_WITHIN: Duration = Duration::from_secs(60);

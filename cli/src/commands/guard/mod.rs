@@ -16,12 +16,12 @@ use baton_service::adopted::changes;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-use crate::context::Shared;
 use crate::maintenance::Work;
 use crate::maintenance::permit::{finish, report_surely, take_permit};
-use crate::output::tell_line;
-use crate::signals::Signals;
-use crate::value::parse_duration;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
+use crate::terminal::output::tell_line;
+use crate::terminal::signals::Signals;
 
 /// Maximum bytes of the command in every status.
 const WORK_BYTES_MAX: usize = 200;

@@ -8,9 +8,9 @@ use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
 use tokio::process::Command;
 
-use crate::context::Shared;
 use crate::maintenance::permit::report_surely;
-use crate::output::{is_insisted_on, tell_line};
+use crate::options::shared::Shared;
+use crate::terminal::output::{is_insisted_on, tell_line};
 
 /// Files that updates create if they need a reboot: on Debian and Ubuntu, and on SUSE. Each comes with the package manager that writes it.
 const MARKS: [(&str, &str); 2] =

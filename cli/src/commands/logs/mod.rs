@@ -15,12 +15,12 @@ use baton_service::output::{self, LINES_MAX, USUAL_LINES};
 use baton_source::definition;
 use reader::{Form, Reader};
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
 use crate::laptop::Laptop;
 use crate::laptop::relay::{self, Relay};
-use crate::output::{Format, show, tell_line};
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
 use crate::ssh::{Input, Remote, destination, quoted};
+use crate::terminal::output::{Format, show, tell_line};
 
 /// Show or follow the lines that a service writes.
 ///

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::json;
 
-use crate::output::{Format, in_one_line, printable, tell_line};
+use crate::terminal::output::{Format, in_one_line, printable, tell_line};
 
 /// Pause before a server is asked for new lines.
 const ASK_EVERY: Duration = Duration::from_secs(1);

@@ -3,7 +3,7 @@
 use jiff::civil::{DateTime, Time};
 use jiff::{Span, Timestamp, Zoned};
 
-use crate::value::parse_duration;
+use crate::options::value::parse_duration;
 
 /// Returns the Unix time of a text.
 pub fn parse(text: &str) -> Result<u64, String> {

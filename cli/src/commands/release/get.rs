@@ -17,14 +17,14 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use crate::context::Shared;
 use crate::laptop::relay::Relay;
 use crate::laptop::transfer;
-use crate::output::done;
-use crate::signals::Signals;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
 use crate::ssh::Remote;
-use crate::transfer::{fetch, keep};
-use crate::value::parse_duration;
+use crate::terminal::output::done;
+use crate::terminal::signals::Signals;
+use crate::views::transfer::{fetch, keep};
 
 /// Fetch a release from the mesh, and copy its files into a directory.
 ///

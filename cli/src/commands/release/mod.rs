@@ -8,8 +8,8 @@ pub mod sign;
 use baton_api::exit::{Exit, Outcome};
 use baton_api::view::{ReleaseView, bytes};
 
-use crate::context::Shared;
-use crate::output::{or_dash, short_id, show, table, yes};
+use crate::options::shared::Shared;
+use crate::terminal::output::{or_dash, short_id, show, table, yes};
 use crate::views::commit_in_words;
 
 /// Maximum number of nodes that a table lists by name; more are counted.

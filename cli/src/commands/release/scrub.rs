@@ -5,10 +5,10 @@ use std::time::Duration;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::Transfer;
 
-use crate::context::Shared;
-use crate::output::{show, table};
-use crate::transfer::{LOOK_EVERY, TransferView};
-use crate::value::parse_duration;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
+use crate::terminal::output::{show, table};
+use crate::views::transfer::{LOOK_EVERY, TransferView};
 
 /// Check the releases on this server, and repair damaged files from other servers.
 ///

@@ -8,10 +8,10 @@ use baton_protocol::id::{ServiceName, Version};
 use baton_source::Source;
 use clap::builder::ArgPredicate;
 
-use crate::context::Shared;
 use crate::laptop::transfer;
-use crate::output::{print_line, show};
-use crate::source_options::{AssetArguments, Files, ImageArguments};
+use crate::options::shared::Shared;
+use crate::options::source::{AssetArguments, Files, ImageArguments};
+use crate::terminal::output::{print_line, show};
 
 /// Create a release from a directory or an image, or read it from its file, and spread it without activating it.
 ///

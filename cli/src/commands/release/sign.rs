@@ -10,9 +10,9 @@ use baton_source::Source;
 use clap::builder::ArgPredicate;
 use serde::Serialize;
 
-use crate::context::Shared;
-use crate::output::show;
-use crate::source_options::ImageArguments;
+use crate::options::shared::Shared;
+use crate::options::source::ImageArguments;
+use crate::terminal::output::show;
 
 /// Make a signed release file from a directory, for example in a CI system.
 ///

@@ -16,10 +16,10 @@ use baton_protocol::fleet::command::Order;
 use baton_protocol::id::{GroupName, PermitId};
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
-use crate::output::{done, or_dash, show, table, tell_line, yes};
-use crate::value::parse_duration;
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
+use crate::terminal::output::{done, or_dash, show, table, tell_line, yes};
 use crate::views::rollout::{stage, traffic};
 use crate::views::{gate_in_words, past_in_rows};
 

@@ -10,10 +10,10 @@ use baton_protocol::fleet::command::{Direction, Order};
 use baton_protocol::id::GroupName;
 
 use super::{confirm, latest, order, past};
-use crate::context::Shared;
-use crate::group_option::GroupOption;
-use crate::output::tell_line;
-use crate::value::parse_duration;
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
+use crate::terminal::output::tell_line;
 use crate::views::rollout::follow;
 
 /// Time for which a rollback waits for its plan. Users may suffer meanwhile.
@@ -38,7 +38,7 @@ pub struct Arguments {
     #[arg(long, value_name = "VERSION")]
     to: Option<String>,
     /// How many servers may go back at once, this one time. It also applies to a rollback that is under way.
-    #[arg(long, value_name = "COUNT", value_parser = crate::value::parse_count)]
+    #[arg(long, value_name = "COUNT", value_parser = crate::options::value::parse_count)]
     max_unavailable: Option<u32>,
     /// Restart the last serving server, too, although all requests fail meanwhile.
     #[arg(long)]

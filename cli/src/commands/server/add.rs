@@ -11,15 +11,15 @@ use baton_provision::preparation::Request;
 use baton_provision::preparation::behind::Outer;
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
 use crate::laptop::relay::Relay;
-use crate::output::done;
-use crate::preparation::{self, Agreement, Consent, Server};
-use crate::settings::{await_joined, await_serving, view_among, warn_of_effects};
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::provision::preparation::{self, Agreement, Consent, Server};
+use crate::provision::settings::{await_joined, await_serving, view_among, warn_of_effects};
 use crate::ssh::destination;
 use crate::ssh::mesh::Mesh;
 use crate::ssh::setup::Servers;
+use crate::terminal::output::done;
 
 /// Add servers to a group, and wait until they serve.
 ///
@@ -101,14 +101,15 @@ pub async fn run(
             let members = entered.iter().map(|server| (server.clone(), request.clone())).collect();
             agreement.ask_first(members, (&new, std::slice::from_ref(&request)), None).await?;
         }
-        let gives_key = crate::deployers::ask(shared, &mesh, &first, None, consent.yes).await;
+        let gives_key =
+            crate::provision::deployers::ask(shared, &mesh, &first, None, consent.yes).await;
         let mut joined = Vec::new();
         for (name, access) in new.add(shared, &mesh).await? {
             let reloads = settings.servers.contains(name.as_str());
             joined.push(Server { name: name.to_string(), access, reloads });
             servers.push(name);
         }
-        crate::deployers::offer(shared, &mesh, &joined, gives_key).await?;
+        crate::provision::deployers::offer(shared, &mesh, &joined, gives_key).await?;
         entered.extend(joined);
     }
     if prepares {
@@ -132,7 +133,7 @@ pub async fn run(
     shared.client().define_group(&group, &request).await?;
     await_joined(shared, group, &servers).await?;
     if settings.behind.is_some() {
-        crate::balancers::finish(shared, group, &[]).await?;
+        crate::provision::balancers::finish(shared, group, &[]).await?;
     }
     let words = await_serving(shared, group, &servers).await;
     warn_of_effects(shared, group).await;

@@ -14,9 +14,9 @@ use baton_protocol::trust::certificate::ServerRights;
 use baton_provision::admission::token;
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::group_option::GroupOption;
-use crate::output::{done, joined_or_dash, or_dash, short_id, show, table, yes};
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::terminal::output::{done, joined_or_dash, or_dash, short_id, show, table, yes};
 use crate::views::data::left_on;
 
 /// List the servers of the mesh, or add, replace, remove or quarantine one.
@@ -72,10 +72,10 @@ pub enum Command {
         #[arg(value_name = "SERVER")]
         node: NodeName,
         /// Group whose service the server may run; may be given more than once.
-        #[arg(long = "group", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
+        #[arg(long = "group", group = "rights", value_delimiter = ',', value_parser = crate::options::value::parse_item::<GroupName>)]
         groups: Vec<GroupName>,
         /// Group whose load balancer the server may read; may be given more than once.
-        #[arg(long = "balancer", group = "rights", value_delimiter = ',', value_parser = crate::value::parse_item::<GroupName>)]
+        #[arg(long = "balancer", group = "rights", value_delimiter = ',', value_parser = crate::options::value::parse_item::<GroupName>)]
         balancers: Vec<GroupName>,
     },
     /// Exclude a server with a lasting problem from the count of a group, or include it again.

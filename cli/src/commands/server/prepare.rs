@@ -9,13 +9,13 @@ use baton_provision::preparation::behind::Outer;
 use baton_provision::preparation::front::Front;
 use serde_json::json;
 
-use crate::behind_options::BehindOptions;
-use crate::context::Shared;
-use crate::domain_options::{DomainOptions, Merge};
-use crate::output::done;
-use crate::preparation::{self, Server};
-use crate::settings::view_of;
+use crate::options::behind::BehindOptions;
+use crate::options::domain::{DomainOptions, Merge};
+use crate::options::shared::Shared;
+use crate::provision::preparation::{self, Server};
+use crate::provision::settings::view_of;
 use crate::ssh::mesh::Mesh;
+use crate::terminal::output::done;
 
 /// Prepare this server for a group of containers, a static site or PHP, for an outer balancer, or as the balancer for its domains.
 ///

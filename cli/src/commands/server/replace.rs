@@ -13,15 +13,15 @@ use baton_provision::preparation::front::Front;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::domain_options::certificate_among;
-use crate::output::{done, show};
-use crate::preparation::{self, Agreement, Server};
+use crate::options::domain::certificate_among;
+use crate::options::shared::Shared;
+use crate::provision::preparation::{self, Agreement, Server};
+use crate::provision::succession::{Succession, make_room, open_permit};
 use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::setup::Servers;
 use crate::ssh::setup::server::replace_key;
 use crate::ssh::{destination, without_user};
-use crate::succession::{Succession, make_room, open_permit};
+use crate::terminal::output::{done, show};
 
 /// Replace a dead server by a new machine, which gets its groups, its work as a balancer, and its sites.
 ///
@@ -107,7 +107,8 @@ async fn by_ssh(
     let lacks_key = roles.role == MemberRole::Member
         && roles.key.as_ref().is_none_or(|rights| rights.services.is_empty());
     let dead = old.map(|_| name.as_str());
-    let gives_key = lacks_key && crate::deployers::ask(shared, &mesh, &host, dead, yes).await;
+    let gives_key =
+        lacks_key && crate::provision::deployers::ask(shared, &mesh, &host, dead, yes).await;
     if old.is_some() {
         let permit: Option<String> = mesh.take(Step::MakeRoom(name.clone())).await?;
         shared.tell(|| format!("the old {name} is out of the mesh"));
@@ -126,7 +127,8 @@ async fn by_ssh(
         laptop.note(|project| project.forget(name.as_str()))?;
     }
     let server = Server { name: successor.to_string(), access, reloads: false };
-    crate::deployers::offer(shared, &mesh, std::slice::from_ref(&server), gives_key).await?;
+    crate::provision::deployers::offer(shared, &mesh, std::slice::from_ref(&server), gives_key)
+        .await?;
     let mut told = Vec::new();
     for (group, request) in groups {
         let succession = Succession::of(&roles, &group, &successor);

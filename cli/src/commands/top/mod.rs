@@ -15,9 +15,9 @@ use baton_api::view::{Action, Overview, RolloutView};
 use baton_protocol::fleet::command::Order;
 use console::{Key, style};
 
-use crate::context::Shared;
-use crate::output::{Format, in_one_line, show};
-use crate::signals::Signals;
+use crate::options::shared::Shared;
+use crate::terminal::output::{Format, in_one_line, show};
+use crate::terminal::signals::Signals;
 use terminal::Terminal;
 use views::View;
 

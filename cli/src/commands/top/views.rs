@@ -9,7 +9,7 @@ use baton_api::view::{
 use console::{Color, measure_text_width, style};
 
 use super::traffic;
-use crate::output::{in_one_line, or_dash, table};
+use crate::terminal::output::{in_one_line, or_dash, table};
 use crate::views::{audit_in_rows, gate_in_words, past_in_rows};
 
 /// Number of servers up to which each is named. In a larger group, each is one sign.

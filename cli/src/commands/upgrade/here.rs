@@ -11,13 +11,13 @@ use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
 use tempfile::NamedTempFile;
 
-use crate::context::Shared;
 use crate::maintenance::Work;
 use crate::maintenance::permit::{await_permit, finish, report_surely, take_permit};
-use crate::output::tell_line;
+use crate::options::shared::Shared;
 use crate::package::{self, INSTALLED, Manager, Package, System};
-use crate::signals::Signals;
 use crate::ssh::{Input, quoted, run_here};
+use crate::terminal::output::tell_line;
+use crate::terminal::signals::Signals;
 
 /// Returns a file of the data directory that holds an earlier baton: `replaced` during an upgrade, and `previous` once the new version
 /// works. rpm cannot give back a package, but a program of its time can install itself.

@@ -14,11 +14,11 @@ use baton_files::paths::DATA_DIR;
 use baton_protocol::level::Level;
 use serde_json::json;
 
-use crate::context::Shared;
-use crate::output::{done, tell_line};
+use crate::options::shared::Shared;
 use crate::package::{Offer, Package, System};
 use crate::ssh::mesh::Mesh;
 use crate::ssh::{self, Remote, destination};
+use crate::terminal::output::{done, tell_line};
 
 /// Runs the program of a package that is unpacked on a server. A program that does not work there fails before anything has changed. If
 /// it is too old to have this command, the installed one runs. That also goes back to the kept package, which 0.5.0 would overwrite.

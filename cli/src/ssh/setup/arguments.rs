@@ -11,7 +11,7 @@ use clap::ArgGroup;
 use super::host::Host;
 use super::inventory::Inventory;
 use super::{Connected, run_all};
-use crate::context::Shared;
+use crate::options::shared::Shared;
 use crate::package::Offer;
 use crate::ssh::login::UNKNOWN_HOST_KEY;
 use crate::ssh::mesh::{Mesh, Step};

@@ -8,9 +8,9 @@ use baton_protocol::trust::certificate::MemberRole;
 
 use super::known::{self, MeshOfServer};
 use super::{Connected, Joined, configure, install, logins, server, tell};
-use crate::context::Shared;
-use crate::founding::Founded;
 use crate::laptop::projects::{self, ENTRIES_MAX, Project};
+use crate::options::shared::Shared;
+use crate::provision::founding::Founded;
 use crate::ssh::Input;
 use crate::ssh::mesh::{Mesh, Step};
 

@@ -26,11 +26,11 @@ use serde::Serialize;
 
 use super::login::Login;
 use super::mesh::{LOOK_EVERY, Mesh, Step};
-use crate::context::Shared;
 use crate::laptop::projects::ENTRIES_MAX;
-use crate::output::{Format, print_line, show};
+use crate::options::shared::Shared;
 use crate::package::{Offer, System};
 use crate::ssh::Remote;
+use crate::terminal::output::{Format, print_line, show};
 pub use arguments::Servers;
 use config::Written;
 use host::Host;

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::output::Format;
+use crate::terminal::output::Format;
 
 /// Returns a bar on standard error; `None` if nobody would see it.
 pub fn bar(format: Format) -> Option<ProgressBar> {

@@ -10,9 +10,9 @@ use baton_api::request::FetchRequest;
 use baton_api::view::{Fetch, Transfer, bytes};
 use indicatif::{HumanDuration, ProgressBar};
 
-use crate::context::Shared;
-use crate::output::{Format, tell_line};
-use crate::progress::bar;
+use crate::options::shared::Shared;
+use crate::terminal::output::{Format, tell_line};
+use crate::terminal::progress::bar;
 
 /// Pause between two looks at a transfer.
 pub const LOOK_EVERY: Duration = Duration::from_millis(200);

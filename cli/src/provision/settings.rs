@@ -14,9 +14,9 @@ use baton_protocol::id::{GroupName, NodeName};
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::context::Shared;
-use crate::output::{done, tell_line};
-use crate::value::parse_duration;
+use crate::options::shared::Shared;
+use crate::options::value::parse_duration;
+use crate::terminal::output::{done, tell_line};
 use crate::views::causes::Causes;
 
 /// Time for servers to take up a group, for which their daemons start again.

@@ -12,8 +12,8 @@ use baton_protocol::trust::token::Contacts;
 use baton_protocol::trust::{self, recovery};
 use serde::{Deserialize, Serialize};
 
-use crate::context::Shared;
-use crate::output::{Format, show};
+use crate::options::shared::Shared;
+use crate::terminal::output::{Format, show};
 
 /// Keys of a mesh that is about to be founded.
 pub struct Keys {

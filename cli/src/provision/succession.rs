@@ -9,9 +9,9 @@ use baton_protocol::fleet::settings::definition::Builder;
 use baton_protocol::id::{GroupName, NodeName};
 use serde::{Deserialize, Serialize};
 
-use crate::balancers;
-use crate::context::Shared;
-use crate::settings::{await_joined, await_serving};
+use crate::options::shared::Shared;
+use crate::provision::balancers;
+use crate::provision::settings::{await_joined, await_serving};
 
 /// Roles that a server gets in one group.
 #[derive(Serialize, Deserialize)]
@@ -49,7 +49,8 @@ impl Succession {
         await_joined(shared, group, &request.servers).await?;
         let mut lines =
             Vec::from_iter(self.builds.then(|| format!("{} builds for {group}", self.server)));
-        if self.balances || crate::settings::view_of(shared, group).await?.settings.behind.is_some()
+        if self.balances
+            || crate::provision::settings::view_of(shared, group).await?.settings.behind.is_some()
         {
             lines.extend(balancers::finish(shared, group, &request.balancers).await?);
         }
@@ -57,7 +58,7 @@ impl Succession {
             lines.push(await_serving(shared, group, &request.servers).await?);
         }
         if self.balances {
-            lines.extend(crate::proxies::apply(shared, group, true).await?);
+            lines.extend(crate::provision::proxies::apply(shared, group, true).await?);
         }
         Ok(lines)
     }

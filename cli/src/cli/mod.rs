@@ -1,5 +1,6 @@
 //! Command line: defines the commands, and runs them.
 
+mod help;
 mod place;
 
 use std::path::PathBuf;
@@ -15,11 +16,11 @@ use crate::commands::{
     new, notify, permit, recover, relayed, release, restart, rollout, run, server, status, task,
     token, top, upgrade, web,
 };
-use crate::context::Shared;
+use crate::demo;
 use crate::laptop::Laptop;
 use crate::laptop::relay::{self, Relay};
-use crate::output::tell_line;
-use crate::{demo, help};
+use crate::options::shared::Shared;
+use crate::terminal::output::tell_line;
 use place::Place;
 
 /// Deploys to your own servers, with no moment of downtime and no cluster manager.

@@ -1,12 +1,17 @@
 //! Console of the command line: standard output, standard error and the terminal.
 
+pub mod output;
+pub mod progress;
+pub mod prompt;
+pub mod signals;
+
 use std::sync::Arc;
 
 use baton_api::caller::{Console, Meter, RolloutReport};
 use indicatif::ProgressBar;
 
-use crate::output::{Format, is_confirmed, print_line, tell_line};
-use crate::progress::bar;
+use crate::terminal::output::{Format, is_confirmed, print_line, tell_line};
+use crate::terminal::progress::bar;
 use crate::views::rollout::Report;
 
 /// Console whose standard output has this format.

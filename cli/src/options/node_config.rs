@@ -6,7 +6,7 @@ use baton_api::exit::Failed;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::Config;
 
-use crate::context::Shared;
+use crate::options::shared::Shared;
 
 /// Reads the config of the daemon. `flag` returns the value that the command line gives to a key.
 pub fn load_config(

@@ -13,13 +13,13 @@ use clap::builder::TypedValueParser;
 use futures::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 
-use crate::context::Shared;
 use crate::laptop::relay;
-use crate::output::{is_affirmed, printable, tell_line};
+use crate::options::shared::Shared;
+use crate::options::value::named;
 use crate::ssh::Remote;
 use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::setup::Connected;
-use crate::value::named;
+use crate::terminal::output::{is_affirmed, printable, tell_line};
 
 /// Number of servers that work at the same time.
 const SERVERS_AT_ONCE: usize = 8;

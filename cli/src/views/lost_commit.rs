@@ -5,7 +5,7 @@ use std::path::Path;
 use baton_api::view::{PastRollout, RolloutState, local_time};
 use baton_source::git;
 
-use crate::output::tell_line;
+use crate::terminal::output::tell_line;
 
 /// Warns if the commit in service is not in the history of the checkout in `directory`. `past` are the group's rollouts, the latest first.
 pub fn warn(directory: &Path, past: &[PastRollout]) {

@@ -4,11 +4,11 @@ use baton_api::exit::Failed;
 use baton_api::view::{Deployers, Level, Notice};
 use baton_protocol::trust::credential::Rights;
 
-use crate::context::Shared;
-use crate::output::{Format, is_accepted};
-use crate::preparation::Server;
+use crate::options::shared::Shared;
+use crate::provision::preparation::Server;
 use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::setup::server::replace_key;
+use crate::terminal::output::{Format, is_accepted};
 
 fn advice(only: &str, other: &str, login: &str) -> String {
     format!(

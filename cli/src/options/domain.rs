@@ -12,10 +12,10 @@ use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::level::Level;
 use baton_provision::preparation::front::Front;
 
-use crate::context::Shared;
-use crate::output::tell_line;
-use crate::preparation::{self, Server};
+use crate::options::shared::Shared;
+use crate::provision::preparation::{self, Server};
 use crate::ssh::mesh::{Mesh, Step};
+use crate::terminal::output::tell_line;
 
 /// Word that takes the domains or the certificate from a group.
 const NONE: &str = "none";

@@ -9,8 +9,8 @@ use baton_api::view::{CertificateView, NodeView};
 use baton_balancer::invitation::NOT_NAMED;
 use baton_protocol::id::{GroupName, NodeName};
 
-use crate::context::Shared;
-use crate::settings::{LOOK_EVERY, view_of};
+use crate::options::shared::Shared;
+use crate::provision::settings::{LOOK_EVERY, view_of};
 
 /// Time for which the node beside a balancer may be silent. It restarts during the setup.
 const SILENT_AT_MOST: Duration = Duration::from_secs(30);

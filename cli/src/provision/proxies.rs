@@ -12,9 +12,9 @@ use baton_protocol::fleet::proxies::ProxyRestart;
 use baton_protocol::id::GroupName;
 use tokio::time::sleep;
 
-use crate::context::Shared;
-use crate::output::tell_line;
-use crate::settings::{LOOK_EVERY, view_of};
+use crate::options::shared::Shared;
+use crate::provision::settings::{LOOK_EVERY, view_of};
+use crate::terminal::output::tell_line;
 
 /// Time for the servers to report whether they trust each balancer. One that is later shows in `baton status`.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,9 +9,9 @@ use baton_files::paths::{DATA_DIR, SOCKET};
 use clap::Args;
 
 use crate::laptop::{Laptop, relay};
-use crate::output::Format;
 use crate::ssh::destination;
 use crate::terminal::Terminal;
+use crate::terminal::output::Format;
 
 /// Options of every command.
 #[derive(Clone, Debug, Args)]

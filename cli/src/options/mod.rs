@@ -1,0 +1,9 @@
+//! Options that several commands have, and the parsers of their values.
+
+pub mod behind;
+pub mod domain;
+pub mod group;
+pub mod node_config;
+pub mod shared;
+pub mod source;
+pub mod value;

@@ -1,0 +1,9 @@
+//! Steps that several commands take to set up a mesh, a server or a group.
+
+pub mod balancers;
+pub mod deployers;
+pub mod founding;
+pub mod preparation;
+pub mod proxies;
+pub mod settings;
+pub mod succession;
