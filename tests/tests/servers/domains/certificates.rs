@@ -36,8 +36,9 @@ fn a_site_gets_its_certificate_once_dns_leads_there_and_shares_the_balancer() {
     assert_has(&follow(&lab, DOMAINS, CREATE), &[&format!("shop.example A {}", lb1.address)]);
     assert_has(&deploy(&lab, "v1"), &["http://shop.example/ answers 200"]);
     assert_has(&typed(&lab, "baton status", 0), &["shop.example has no certificate yet"]);
-    lab.lead("shop.example", &["web1"]);
+    // A closed port may be one behind NAT, for which the authority is asked.
     lab["web1"].output("systemctl start nginx");
+    lab.lead("shop.example", &["web1"]);
     wait_for(&lab, &format!("baton status | grep 'It leads to {}'", lab["web1"].address));
     laptop.output("! journalctl -u pebble | grep 'Added order'");
     lab.lead("shop.example", &["lb1"]);
