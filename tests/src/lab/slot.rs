@@ -30,9 +30,8 @@ impl Slot {
             if file.try_lock().is_err() || slot.keeper().exists() {
                 continue;
             }
-            if slot.directory().exists() {
-                slot.remove()?;
-            }
+            // After an interrupted run, a network namespace can be left without its directory.
+            slot.remove()?;
             if claimed.is_none() {
                 claimed = Some((slot, file));
             }
