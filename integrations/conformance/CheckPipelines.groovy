@@ -7,8 +7,7 @@ class RecordedSteps extends PipelineSteps {
     List<String> blocks = []
     List<String> calls = []
     boolean approves = true
-    boolean isDue = true
-    String directory
+    String project
 
     void record(String call) { calls << (blocks + call).join(' > ') }
 
@@ -23,29 +22,6 @@ class RecordedSteps extends PipelineSteps {
     void lock(Map options, Closure body) { inside("lock ${options.resource}", body) }
 
     void timeout(Map options, Closure body) { inside('timeout', body) }
-
-    void stage(String name, Closure body) {
-        isDue = true
-        body()
-    }
-
-    void pipeline(Closure body) { body() }
-
-    void stages(Closure body) { body() }
-
-    void when(Closure body) { body() }
-
-    void expression(Closure condition) { isDue = condition() }
-
-    void steps(Closure body) { if (isDue) { body() } }
-
-    void agent(Closure settings) { }
-
-    void options(Closure settings) { }
-
-    void parameters(Closure settings) { }
-
-    void post(Closure conditions) { }
 
     void dir(String path, Closure body) { body() }
 
@@ -69,7 +45,7 @@ class RecordedSteps extends PipelineSteps {
     void sh(String script) { record(script) }
 
     int sh(Map options) {
-        directory = env.BATON_DIRECTORY
+        project = env.BATON_PROJECT
         record([options.label, env.BATON_VERSION, env.BATON_KEY, env.BATON_SSH_USER, env.BATON_COMMAND].findAll().join(', '))
         code
     }
@@ -98,15 +74,15 @@ assert calls(example) == [
 assert calls(example, [approves: false]).takeRight(2) == ['timeout > input', 'Rejected']
 assert calls(example, [code: 3]).last() ==~ /The deployment .* \(exit code 3\)/
 assert calls(new File(args[1]).text) == ['node > Maintenance of web1.example.org, deploy, systemctl restart nginx']
-// A workspace keeps the files of its last build, so the way back must not name the directory.
+// A workspace has the newest commit, so the way back must not name the project.
 String readme = new File(args[2]).text - "@Library('baton') _"
 Closure<List> deployed = { String version ->
     RecordedSteps steps = new RecordedSteps(library: new File(args[0]), env: [GIT_COMMIT: 'c0ffee', KEY_IN_JENKINS: 'key'], params: [VERSION: version])
     steps.load(readme).run()
     steps.temporary.deleteDir()
-    [steps.calls, steps.directory]
+    [steps.calls, steps.project]
 }
-assert deployed('') == [['make build', 'Deploy to web, c0ffee, key'], 'build']
+assert deployed('') == [['Deploy to web, c0ffee, key'], '.']
 assert deployed('decade') == [['Deploy to web, decade, key'], null]
 assert calls("batonGuard(command: 'true')") == ['Maintenance of the agent, true']
 assert calls("batonGuard(command: 'true', host: '')").first().startsWith('batonGuard got no host')

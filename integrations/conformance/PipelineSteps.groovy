@@ -1,4 +1,4 @@
-/** Steps of Jenkins that the library uses. */
+/** Steps of Jenkins that the library and its first example use. */
 class PipelineSteps {
     File library
     Map<String, String> env = [:] + System.getenv()
@@ -48,6 +48,22 @@ class PipelineSteps {
         builder.environment().putAll(env)
         code = builder.start().waitFor()
     }
+
+    void pipeline(Closure body) { body() }
+
+    void stages(Closure body) { body() }
+
+    void stage(String name, Closure body) { body() }
+
+    void steps(Closure body) { body() }
+
+    void agent(Closure settings) { }
+
+    void options(Closure settings) { }
+
+    void parameters(Closure settings) { }
+
+    void post(Closure conditions) { }
 
     void error(String message) { throw new IllegalStateException(message) }
 

@@ -155,3 +155,25 @@ policy() { # name…
 group = next(one for one in json.load(sys.stdin) if one["name"] == sys.argv[1])
 print(json.dumps([(group | group["policy"])[name] for name in sys.argv[2:]]))' "$group" "$@"
 }
+
+# Puts act on the PATH, and makes the copy that it takes for the repository which the workflows name. Call it in integrations/.
+use_act() {
+  local version=0.2.87 directory
+  directory=${XDG_CACHE_HOME:-$HOME/.cache}/baton-integrations/act-$version
+  PATH=$directory/bin:$PATH
+  if ! command -v act >/dev/null; then
+    need micromamba
+    mkdir -p "${directory%/*}"
+    flock "$directory.lock" sh -c 'command -v act >/dev/null || exec "$@"' sh micromamba create -qy -p "$directory" -c conda-forge "act=$version"
+  fi
+  mkdir -p "$work/action/integrations"
+  cp -r github ci "$work/action/integrations"
+}
+
+# Runs workflows on this machine, without Docker.
+run_act() { # event, option…
+  HOME=$work XDG_CACHE_HOME=$work/cache ACT_DISABLE_VERSION_CHECK=1 env -u BATON_KEY -u BATON_REMOTE -u BATON_PROGRAM \
+    act "$@" --platform ubuntu-24.04=-self-hosted --no-cache-server --container-daemon-socket - \
+    --local-repository "your-organization/baton@$(printf '%040d' 1)=$work/action" \
+    --secret "BATON_KEY=$BATON_KEY" --var "BATON_REMOTE=$BATON_REMOTE"
+}

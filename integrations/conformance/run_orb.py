@@ -2,6 +2,8 @@
 
 Usage: run_orb.py pack ORB-DIRECTORY EXAMPLE > config.yml
        run_orb.py COMMAND ORB-DIRECTORY BASH_ENV-FILE [PARAMETER=VALUE …]
+       run_orb.py example ORB-DIRECTORY BASH_ENV-FILE PROGRAM
+`example` runs the job of the example `deploy` in a checkout of the present directory.
 `pack` prints a configuration that contains the packed orb, and the workflow of the example.
 """
 
@@ -70,10 +72,24 @@ def run(command, bash_env, given):
     return code
 
 
+def run_example(orb: dict, bash_env: str, program: str) -> int:
+    [entry] = orb["examples"]["deploy"]["usage"]["workflows"]["deploy"]["jobs"]
+    job, given = orb["jobs"]["deploy"], entry["baton/deploy"] | {"program": program}
+    values = {f"<< parameters.{name} >>": given.get(name, it.get("default")) for name, it in job["parameters"].items()}
+    *conditional, last = job["steps"]
+    assert [step["when"]["steps"] for step in conditional if values[step["when"]["condition"]]] == [["checkout"]]
+    with tempfile.TemporaryDirectory() as checkout:
+        subprocess.run(["git", "clone", "-q", ".", checkout], check=True)
+        os.chdir(checkout)
+        return run(orb["commands"]["rollout"], bash_env, {name: values[text] for name, text in last["rollout"].items()})
+
+
 if __name__ == "__main__":
     packed = pack(Path(sys.argv[2]))
     if sys.argv[1] == "pack":
         yaml.safe_dump(config(packed, sys.argv[3]), sys.stdout, sort_keys=False, width=1000)
+    elif sys.argv[1] == "example":
+        sys.exit(run_example(packed, *sys.argv[3:]))
     else:
         command = packed["commands"][sys.argv[1]]
         sys.exit(run(command, sys.argv[3], dict(argument.split("=", 1) for argument in sys.argv[4:])))

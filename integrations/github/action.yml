@@ -1,5 +1,5 @@
 name: baton deploy
-description: Deploy a directory to your own servers without downtime, and wait until all of them run it.
+description: Deploy a project to your own servers without downtime, and wait until all of them run it.
 branding:
   icon: upload-cloud
   color: blue
@@ -14,9 +14,12 @@ inputs:
   group:
     description: Group of servers to deploy to.
     required: true
+  project:
+    description: Directory of the checkout that has the baton.toml, such as ".". A server runs its [build].
+    default: ''
   directory:
     description: >-
-      Directory to release. Its baton.toml says how to run the service. Without it, the servers go back to the release `version`.
+      Directory with finished files and their baton.toml, instead of a project. Without either, the servers go back to the release `version`.
     default: ''
   version:
     description: Version of the release.
@@ -30,6 +33,9 @@ inputs:
   wait:
     description: Set this to false to end the step as soon as the rollout has started.
     default: 'true'
+  approval:
+    description: At an awaited approval, "fail" fails the job, and "pause" lets it succeed. "promote" deploys nothing, and gives that approval.
+    default: fail
   program:
     description: Version of baton to download, or path or URL of the program. Without it, the runner must have baton on its PATH.
     default: ''
@@ -46,7 +52,7 @@ outputs:
     value: ${{ steps.deploy.outputs.BATON_ROLLOUT }}
   result:
     description: >-
-      One of done, started, refused, rolled-back, paused, conflict, no-quorum, timeout, frozen, rollback-incomplete and error.
+      One of done, started, awaits-approval, refused, rolled-back, paused, conflict, no-quorum, timeout, frozen, rollback-incomplete and error.
     value: ${{ steps.deploy.outputs.BATON_RESULT }}
   message:
     description: Result as a sentence, with the reason of a failure.
@@ -62,6 +68,8 @@ runs:
         BATON_REMOTE: ${{ inputs.remote }}
         BATON_KEY: ${{ inputs.key }}
         BATON_GROUP: ${{ inputs.group }}
+        BATON_PROJECT: ${{ inputs.project }}
+        BATON_APPROVAL: ${{ inputs.approval }}
         BATON_DIRECTORY: ${{ inputs.directory }}
         BATON_VERSION: ${{ inputs.version }}
         BATON_SERVICE: ${{ inputs.service }}

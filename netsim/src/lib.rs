@@ -85,6 +85,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::RollbackWaitsForDead => return scenario!("rollback-past-the-dead.toml"),
         Mutant::MovingServerCounted => return scenario!("database-down-with-two-servers.toml"),
         Mutant::RollbackReversed => return scenario!("rollback-twice.toml"),
+        Mutant::KeyPassesAnything => return scenario!("impatient-key.toml"),
         Mutant::DowntimeAssumed => return scenario!("hotfix.toml"),
         Mutant::LastServerTaken => return scenario!("rollback-of-the-last.toml"),
         Mutant::RollbackWaitsForBalancer => return scenario!("rollback-past-a-balancer.toml"),
@@ -115,7 +116,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 99] = [
+pub const MUTANTS: [Mutant; 100] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -189,6 +190,7 @@ pub const MUTANTS: [Mutant; 99] = [
     Mutant::RollbackWaitsForDead,
     Mutant::LastServerTaken,
     Mutant::RollbackReversed,
+    Mutant::KeyPassesAnything,
     Mutant::DowntimeAssumed,
     Mutant::RollbackWaitsForBalancer,
     Mutant::SilentBalancerPassed,

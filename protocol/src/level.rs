@@ -55,7 +55,7 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 24] = [
+const FEATURES: [(Level, &str); 25] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -104,6 +104,10 @@ const FEATURES: [(Level, &str); 24] = [
     (Level::SIXTH, "baton deploy --allow-downtime gets a release out while a server is dead"),
     (Level::SIXTH, "a new group stops a deployment that would discard a database in a container"),
     (Level::SIXTH, "baton.toml can have root, closed and fallback under [files]"),
+    (
+        Level::SIXTH,
+        "a new key for a CI system builds, steers its own rollouts, and can have --promote, --logs and --dockerfile",
+    ),
 ];
 
 impl Default for Level {

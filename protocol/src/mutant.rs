@@ -198,6 +198,8 @@ pub enum Mutant {
     SecretForAnyMember,
     /// An operator who may not release a service sets its variables.
     VariablesByAnyOperator,
+    /// A key that may only deploy promotes its rollout whatever that waits for.
+    KeyPassesAnything,
     /// A new instance gets users whatever its visit has found.
     VisitIgnored,
     /// A release is blamed for a page that fails on the old one, too.

@@ -158,6 +158,10 @@ enum Command {
     #[command(hide = true)]
     SetupStep,
     #[command(hide = true)]
+    BuildJob {
+        id: u64,
+    },
+    #[command(hide = true)]
     Package(install::PackageArguments),
 
     #[command(hide = true, name = "demo-service")]
@@ -201,6 +205,10 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
     if !matches!(place, Place::Local(_)) {
         shared.laptop = Laptop::find(&shared)?;
     }
+    if command.uses_key(&shared) {
+        (shared.outside, shared.laptop) =
+            (Some(baton_deploy::remote::client(&shared.remote)?), None);
+    }
     if !baton_host::kernel::CAN_SERVE {
         command.check_without_daemon(&shared)?;
     }
@@ -234,9 +242,14 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
         }
         return Ok(code_of(status));
     }
-    if !shared.remote.is_empty() && shared.laptop.is_none() && needs_node {
+    if !shared.remote.is_empty()
+        && shared.laptop.is_none()
+        && shared.outside.is_none()
+        && needs_node
+    {
         return Err(Failed::refused(
-            "from outside the mesh, a key can only deploy: --remote and BATON_REMOTE work with baton deploy and baton plan alone. \
+            "from outside the mesh, a key can only deploy, and finish that work: --remote and BATON_REMOTE are for deploy, plan, rollback, logs, \
+             and rollout show, list, promote and abort. \
              Run this command on a server, or over ssh: baton connect USER@SERVER",
         ));
     }
@@ -294,6 +307,9 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
         Command::Connect(arguments) => connect::run(shared, arguments),
         Command::Receive => relayed::receive(),
         Command::SetupStep => relayed::setup_step(shared).await,
+        Command::BuildJob { id } => {
+            baton_deploy::job::work(shared.caller(), id).await.map(|()| Exit::Done)
+        }
         Command::Releases => release::run(shared, release::Command::List).await,
         Command::Status => status::run(shared).await,
         Command::Doctor => doctor::run(shared).await,

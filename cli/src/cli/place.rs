@@ -3,7 +3,7 @@
 use baton_api::exit::Failed;
 
 use super::Command;
-use crate::commands::{config, env, group, key, level, release, server};
+use crate::commands::{config, env, group, key, level, release, rollout, server};
 use crate::laptop::relay::Feed;
 use crate::options::shared::Shared;
 
@@ -35,6 +35,21 @@ impl Place {
 }
 
 impl Command {
+    /// Returns whether the command works with the key in `BATON_KEY`, through a server of `--remote`. Only a deployment prefers that to
+    /// the logins of a laptop, which can do more.
+    pub(super) fn uses_key(&self, shared: &Shared) -> bool {
+        use rollout::Command::{Override, Pause, Resume};
+        match self {
+            _ if shared.remote.is_empty() => false,
+            Self::Deploy(_) | Self::Plan(_) => true,
+            _ if shared.laptop.is_some() => false,
+            Self::Rollout(Pause(_) | Resume(_) | Override { .. }) => false,
+            Self::Rollback(_) | Self::Rollout(_) => true,
+            Self::Logs(arguments) => !arguments.names_server(),
+            _ => false,
+        }
+    }
+
     /// Refuses a command that would work on this machine as on a server. For a program that has no daemon.
     pub(super) fn check_without_daemon(&self, shared: &Shared) -> Result<(), Failed> {
         const HERE: &str = "this command needs a Linux server, and this baton is only for laptops";
@@ -78,6 +93,7 @@ impl Command {
             | Self::Init(_)
             | Self::Receive
             | Self::SetupStep
+            | Self::BuildJob { .. }
             | Self::Level(level::Arguments { command: Some(level::Command::Highest) }) => {
                 Local(Needs::Node)
             }

@@ -1,31 +1,32 @@
 //! `baton deploy` and `baton plan`.
 
-use std::path::Path;
 use std::time::Duration;
 
-use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_deploy::remote::Outside;
-use baton_deploy::{Request, plan};
+use baton_deploy::input::Input;
+use baton_deploy::{Request, job, plan};
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::{ServiceName, Version};
 use baton_service::adopted::changes;
 use baton_source::asset::AssetChoice;
-use baton_source::definition::present_project_builds;
+use baton_source::definition::{present_project_builds, service_of};
+use baton_source::git::Repository;
 use baton_source::image::ImageChoice;
 
-use crate::laptop::{Laptop, relay, transfer};
+use crate::laptop::deployment::{self, Deployment};
+use crate::laptop::relay;
 use crate::options::group::GroupOption;
 use crate::options::shared::Shared;
-use crate::options::source::{AssetArguments, Files, ImageArguments};
+use crate::options::source::{AssetArguments, ImageArguments};
 use crate::options::value::parse_duration;
 use crate::terminal::output::show;
+use crate::terminal::signals::before_hangup;
 use crate::views::rollout::follow;
 
 /// Roll out a project, a directory, an image, a release file or a seeded version, and wait for the end.
 ///
-/// Without arguments, deploys the project in the present directory, after the [build] of its baton.toml if it has one. From a laptop, only
-/// new parts are uploaded, and the build runs on the server.
+/// Without arguments, deploys the project in the present directory, after the [build] of its baton.toml if it has one. Only new parts are
+/// uploaded, and the build runs on a server. Ctrl-C ends a build. After a lost connection it goes on, and the same command finds it.
 ///
 /// On a CI runner without ssh, name a server with --remote. The variable BATON_KEY then holds a key that
 /// `baton key new` has made, and the server has `remote_listen` in its configuration.
@@ -42,7 +43,7 @@ use crate::views::rollout::follow;
 ///
 ///   baton deploy github:acme/shop@v42 --asset shop.tar.gz -g web
 ///
-///   baton --remote web1.example.org deploy ./build -g web
+///   baton --remote web1.example.org deploy
 ///
 ///   baton deploy . --build -g web
 ///
@@ -59,7 +60,7 @@ pub struct Arguments {
     /// Version of the release that is made from the directory.
     #[arg(long, value_parser = Version::spelled)]
     version: Option<Version>,
-    /// Run the [build] of the directory's baton.toml first, in a copy with the files that git tracks or would add. Not with --remote.
+    /// Run the [build] of the directory's baton.toml first, in a copy with the files that git tracks or would add.
     #[arg(long, conflicts_with_all = ["image", "asset"])]
     build: bool,
     /// Like --build, but take nothing from earlier builds: install the runtimes and the dependencies anew, or use no layers of the cache.
@@ -90,117 +91,93 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    fn files(&self) -> Result<Files, Failed> {
+    fn what(&self) -> &str {
+        self.what.as_deref().unwrap_or(".")
+    }
+
+    fn input(&self) -> Result<Input, Failed> {
+        // A laptop has looked at its own files.
+        if relay::is_relayed() {
+            return Ok(relay::upload()
+                .map_or_else(|| Input::Release(self.what().to_owned()), Input::Upload));
+        }
         let (asset, image): (AssetChoice, ImageChoice) =
             (self.asset.clone().into(), self.image.clone().into());
-        // A laptop has looked at its own directory.
-        let is_project = self.what.is_none()
-            && image.image.is_none()
-            && asset.asset.is_none()
-            && !relay::is_relayed();
+        let is_project = self.what.is_none() && image.image.is_none() && asset.asset.is_none();
         let builds = (is_project && present_project_builds()?) || self.build || self.clean_build;
-        Ok(Files {
-            what: self.what.clone().unwrap_or_else(|| ".".to_owned()),
-            asset,
-            image,
-            version: self.version.clone(),
-            builds,
+        Input::parse(self.what(), asset, image, builds)
+    }
+
+    /// Returns the service by which the group is found. Files from elsewhere do not belong to the present project.
+    fn service_of(&self, input: &Input) -> Option<ServiceName> {
+        self.service.clone().or_else(|| match input {
+            Input::Files(_) => service_of(input.directory()?),
+            Input::Release(_) | Input::Upload(_) => relay::project_service(),
         })
     }
 
-    /// Returns the request, the caller that talks to the right node, and the key of a machine outside the mesh.
-    async fn resolve(self, shared: &Shared) -> Result<(Request, Caller, Option<Outside>), Failed> {
-        let Files { what, asset, image, version, builds } = self.files()?;
-        let Self { group, service, ignore_freeze, .. } = self;
-        let mut caller = shared.caller();
-        let (group, outside) = match shared.remote.as_slice() {
-            [] => {
-                baton_deploy::await_group(&caller, group.group.as_ref()).await;
-                (group.resolve(&caller.client).await?, None)
-            }
-            _ if ignore_freeze || self.allow_downtime => {
-                let option = if ignore_freeze { "--ignore-freeze" } else { "--allow-downtime" };
-                return Err(Failed::refused(format!(
-                    "{option} works only on a server of the mesh, without --remote"
-                )));
-            }
-            servers => {
-                let outside = Outside::connect(&mut caller, servers)?;
-                (group.group.map_or_else(|| outside.only_group(), Ok)?, Some(outside))
-            }
-        };
-        if !relay::is_relayed()
-            && outside.is_none()
-            && Path::new(&what).is_dir()
+    fn for_server<'a>(&'a self, input: &'a Input, is_real: bool) -> Deployment<'a> {
+        Deployment {
+            input,
+            group: self.group.clone(),
+            service: self.service_of(input),
+            version: self.version.as_ref(),
+            is_real,
+        }
+    }
+
+    async fn request(&self, shared: &Shared, input: &Input) -> Result<Request, Failed> {
+        let Self { ignore_freeze, allow_downtime, no_error_guard, .. } = *self;
+        shared.refuse_from_outside(&[
+            ("--ignore-freeze", ignore_freeze),
+            ("--allow-downtime", allow_downtime),
+        ])?;
+        let caller = shared.caller();
+        baton_deploy::await_group(&caller, self.group.group.as_ref()).await;
+        let group =
+            self.group.clone().resolve_for(&caller.client, self.service_of(input).as_ref()).await?;
+        if let Some(directory) = input.directory().filter(|_| shared.outside.is_none())
             && let Ok(past) = caller.client.past_rollouts(&group).await
         {
-            crate::views::lost_commit::warn(Path::new(&what), &past);
+            crate::views::lost_commit::warn(directory, &past);
         }
-        let request = Request {
-            what,
+        Ok(Request {
+            what: Repository::without_credentials(self.what()),
             group,
-            service,
-            version,
-            asset,
-            image,
-            builds,
+            service: self.service.clone(),
+            version: self.version.clone(),
+            direction: if ignore_freeze { Direction::Urgent } else { Direction::Forward },
             is_clean: self.clean_build,
-            typed: relay::typed(),
-            no_error_guard: self.no_error_guard,
-            allow_downtime: self.allow_downtime,
+            no_error_guard,
+            allow_downtime,
             queue: self.queue.then_some(self.timeout),
             after: None,
-        };
-        Ok((request, caller, outside))
+        })
     }
-}
-
-/// Returns the laptop, unless a key and `--remote` are the way into the mesh.
-fn laptop(shared: &Shared) -> Option<&Laptop> {
-    shared.laptop.as_ref().filter(|_| shared.remote.is_empty())
 }
 
 /// `baton deploy`.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    if let Some(laptop) = laptop(shared) {
-        return transfer::relay_with(
-            shared,
-            laptop,
-            arguments.files()?,
-            Some(arguments.group.clone()),
-            Some(&arguments.group),
-        )
-        .await;
+    let input = arguments.input()?;
+    if let Some(laptop) = &shared.laptop {
+        return deployment::run(shared, laptop, arguments.for_server(&input, true)).await;
     }
-    let Arguments { ignore_freeze, no_wait, timeout, .. } = arguments;
-    let direction = if ignore_freeze { Direction::Urgent } else { Direction::Forward };
-    let (request, caller, outside) = arguments.resolve(shared).await?;
-    let started = match outside {
-        None => baton_deploy::begin(&caller, &request, None, direction).await?,
-        Some(outside) => outside.begin(&caller, &request).await?,
-    };
-    follow(&caller, shared.output, &request.group, started, no_wait, timeout).await
+    before_hangup(job::detach)?;
+    let (request, caller) = (arguments.request(shared, &input).await?, shared.caller());
+    let started = baton_deploy::begin(&caller, &input, &request).await?;
+    follow(&caller, shared.output, &request.group, started, arguments.no_wait, arguments.timeout)
+        .await
 }
 
 /// `baton plan`.
 pub async fn preview(shared: &Shared, arguments: Arguments) -> Outcome {
-    if let Some(laptop) = laptop(shared) {
-        return transfer::relay_with(
-            shared,
-            laptop,
-            arguments.files()?,
-            None,
-            Some(&arguments.group),
-        )
-        .await;
+    let input = arguments.input()?;
+    if let Some(laptop) = &shared.laptop {
+        return deployment::run(shared, laptop, arguments.for_server(&input, false)).await;
     }
-    let ignore_freeze = arguments.ignore_freeze;
-    let (request, caller, outside) = arguments.resolve(shared).await?;
-    let mut plan = match outside {
-        None => plan::preview(&caller, &request).await?,
-        Some(outside) => outside.preview(&caller, &request).await?,
-    };
-    plan.frozen.take_if(|_| ignore_freeze);
+    let (request, caller) = (arguments.request(shared, &input).await?, shared.caller());
+    let mut plan = plan::preview(&caller, &input, &request).await?;
+    plan.frozen.take_if(|_| arguments.ignore_freeze);
     show(shared.output, &plan, plan::in_words);
     for warning in changes::describe_hidden(&caller.data_dir, Some(&request.group)) {
         shared.tell(|| warning);

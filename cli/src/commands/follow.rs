@@ -110,14 +110,6 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     if after.as_ref() == Some(&group) {
         return Err(Failed::refused("--after needs another group than -g"));
     }
-    let status = shared.client().status().await?;
-    let builder = status.group(&group).and_then(|it| it.settings.builder.as_ref());
-    if let Some(builder) = builder.filter(|it| asset.is_none() && status.node.as_ref() != Some(it))
-    {
-        return Err(Failed::refused(format!(
-            "{builder} builds for {group}, so run this command there: baton --ssh {builder} follow …"
-        )));
-    }
     // The unit runs in another directory.
     let token_file = token_file.map(|path| absolute(&path.to_string_lossy())).transpose()?;
     let settings =

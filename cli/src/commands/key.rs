@@ -1,5 +1,6 @@
 //! `baton key`: keys that sign releases and orders, and their rights.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
@@ -9,14 +10,17 @@ use baton_api::wall_clock::since_1970;
 use baton_host::daemon;
 use baton_host::keys;
 use baton_protocol::id::{GroupName, KeyName, MeshId, ServiceName};
+use baton_protocol::level::Level;
 use baton_protocol::time::UnixTime;
-use baton_protocol::trust::credential::{Credential, Rights, Scope, SignedCredential, Signer};
+use baton_protocol::trust::credential::{
+    Credential, Permission, Rights, Scope, SignedCredential, Signer,
+};
 use baton_provision::admission::{credential, token};
 use serde_json::json;
 
 use crate::options::shared::Shared;
 use crate::options::value::parse_duration;
-use crate::terminal::output::{done, listed, short_id, show, table, yes};
+use crate::terminal::output::{done, listed, short_id, show, table, tell_line, yes};
 
 /// Commands about signing keys.
 #[derive(Debug, clap::Subcommand)]
@@ -30,6 +34,8 @@ pub enum Command {
     ///
     ///   baton key new github --service shop --deploy web --ttl 365d
     ///
+    ///   baton key new ann --service shop --deploy web --promote --logs
+    ///
     ///   baton key new web2 --all-services --all-groups | ssh web2 baton key use
     #[command(group = clap::ArgGroup::new("rights").required(true).multiple(true))]
     New {
@@ -41,9 +47,19 @@ pub enum Command {
         /// Let the key sign releases of every service.
         #[arg(long, conflicts_with = "services", group = "rights")]
         all_services: bool,
-        /// Group to which the key may deploy releases of these services, and do nothing else; may be given more than once.
+        /// Group to which the key may deploy releases of these services, let a server run their [build], and abort or roll back its own rollouts; may be given more than once.
         #[arg(long = "deploy", value_name = "GROUP", group = "rights", value_delimiter = ',', value_parser = crate::options::value::parse_item::<GroupName>)]
         deployments: Vec<GroupName>,
+        /// Let the key have a Dockerfile built, where [builds] in a server's node.toml allows that. The engine runs as root, and shows
+        /// a build all images on that server.
+        #[arg(long, requires = "deployments")]
+        dockerfile: bool,
+        /// Let the key give the approval that its own rollout awaits. It passes no other gate, no freeze and no pause.
+        #[arg(long, requires = "deployments")]
+        promote: bool,
+        /// Let the key read the logs of the groups to which it deploys, with any secret that the service prints.
+        #[arg(long, requires = "deployments")]
+        logs: bool,
         /// Group for which the key may sign every command, such as a change of its policy; may be given more than once.
         #[arg(long = "group", group = "rights", value_delimiter = ',', value_parser = crate::options::value::parse_item::<GroupName>)]
         groups: Vec<GroupName>,
@@ -85,11 +101,32 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 "--deploy needs the service that the key may deploy: add --service SERVICE",
             ))
         }
-        Command::New { name, services, all_services, deployments, groups, all_groups, ttl } => {
+        Command::New {
+            name,
+            services,
+            all_services,
+            deployments,
+            dockerfile,
+            promote,
+            logs,
+            groups,
+            all_groups,
+            ttl,
+        } => {
+            let named = [
+                dockerfile.then_some(Permission::Dockerfile),
+                promote.then_some(Permission::Promote),
+                logs.then_some(Permission::Logs),
+            ];
+            let permissions = match deployments.is_empty() {
+                true => BTreeSet::new(),
+                false => permissions(shared, named.into_iter().flatten().collect()).await?,
+            };
             let rights = Rights {
                 services: scope(services, all_services),
                 deployments: scope(deployments, false),
                 groups: scope(groups, all_groups),
+                permissions,
             };
             create(shared, name, rights, ttl).await
         }
@@ -101,6 +138,32 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
 
 fn scope<T: Ord>(names: Vec<T>, all: bool) -> Scope<T> {
     if all { Scope::All } else { Scope::Only(names.into_iter().collect()) }
+}
+
+/// Returns the permissions of a new key that deploys: the `named` ones, and that of each such key.
+async fn permissions(
+    shared: &Shared,
+    mut named: BTreeSet<Permission>,
+) -> Result<BTreeSet<Permission>, Failed> {
+    let level = shared.client().status().await?.level;
+    if level.is_some_and(|level| Level(level.mesh) >= Level::SIXTH) {
+        named.extend([Permission::Build, Permission::Rollback]);
+        if named.contains(&Permission::Dockerfile) {
+            tell_line(
+                "warning: an engine builds this key's Dockerfiles as root. A build can read all images on its server, also those of other \
+                 groups, and a fault of the engine can give it that server. To keep builds away from the service: baton group create GROUP --builder SERVER",
+            );
+        }
+    } else if let Some(permission) = named.first() {
+        return Err(Failed::refused(format!(
+            "--{permission} needs the features of baton 0.6. Upgrade all servers, and then: baton level raise"
+        )));
+    } else {
+        tell_line(
+            "warning: this key can only deploy. One that is made after baton level raise can also let a server build, and roll back",
+        );
+    }
+    Ok(named)
 }
 
 async fn create(shared: &Shared, name: KeyName, rights: Rights, ttl: Option<Duration>) -> Outcome {
@@ -122,10 +185,23 @@ async fn list(shared: &Shared) -> Outcome {
                 listed(it.groups.as_ref()),
                 it.expires.map_or_else(|| "never".to_owned(), local_time),
                 yes(it.is_revoked),
+                listed(Some(&Vec::from_iter(it.permissions.iter().map(ToString::to_string)))),
             ]
         };
         let rows: Vec<_> = credentials.iter().map(row).collect();
-        table(&["KEY", "ID", "SERVICES", "DEPLOYS TO", "ORDERS ABOUT", "EXPIRES", "REVOKED"], &rows)
+        table(
+            &[
+                "KEY",
+                "ID",
+                "SERVICES",
+                "DEPLOYS TO",
+                "ORDERS ABOUT",
+                "EXPIRES",
+                "REVOKED",
+                "FURTHER RIGHTS",
+            ],
+            &rows,
+        )
     });
     Ok(Exit::Done)
 }

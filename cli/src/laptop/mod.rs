@@ -1,8 +1,9 @@
 //! Commands on a machine outside the mesh. They run on a server, over one ssh connection.
 //!
 //! * [`projects`]: the servers that this machine remembers
-//! * [`relay`]: a command on the server, from both sides; [`transfer`]: files to the server and back
+//! * [`relay`]: a command on the server, from both sides; [`transfer`]: files to the server and back; [`deployment`]: both together
 
+pub mod deployment;
 pub mod projects;
 pub mod relay;
 pub mod transfer;

@@ -8,22 +8,26 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ExitStatus};
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_deploy::Typed;
-use baton_protocol::id::ChunkHash;
+use baton_protocol::id::{ChunkHash, ServiceName};
+use baton_source::definition::service_of;
 use baton_source::git::Repository;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 use crate::ssh::shell::{pass_on, quoted_bytes};
-use crate::ssh::{Input, Remote};
+use crate::ssh::{Input, Remote, quoted};
 use crate::terminal::signals::{Signals, unheard};
 
 /// Variable that is set for a relayed command. Its value is the id of an upload, which stands for the files that the command names.
 const RELAYED: &str = "BATON_RELAYED";
 
+/// Variable with the service that a relayed command is about, by which the server finds the group.
+const SERVICE: &str = "BATON_RELAYED_SERVICE";
+
 /// Command to run on a server.
 pub struct Relay {
     words: Vec<OsString>,
-    upload: Option<ChunkHash>,
+    pub(super) upload: Option<ChunkHash>,
+    pub(super) service: Option<ServiceName>,
     input: Feed,
 }
 
@@ -45,6 +49,7 @@ impl Relay {
         Self {
             words: words.into_iter().map(Into::into).collect(),
             upload: None,
+            service: project_service(),
             input: Feed::Nothing,
         }
     }
@@ -98,7 +103,8 @@ impl Relay {
     pub fn line(&self) -> String {
         let words = String::from_iter(self.words.iter().map(|it| format!(" {}", quoted_bytes(it))));
         format!(
-            "env {RELAYED}={} baton{words}",
+            "env {SERVICE}={} {RELAYED}={} baton{words}",
+            quoted(self.service.as_ref().map_or("", ServiceName::as_str)),
             self.upload.map(|it| it.to_string()).unwrap_or_default()
         )
     }
@@ -168,14 +174,22 @@ fn without_ssh(words: Vec<String>) -> Vec<String> {
     kept
 }
 
-/// Returns the machine on which this command was typed.
-pub fn typed() -> Typed {
-    std::env::var(RELAYED).map_or(Typed::Here, |upload| Typed::OnLaptop(upload.parse().ok()))
+/// Returns the upload that stands for the files of this command.
+pub fn upload() -> Option<ChunkHash> {
+    std::env::var(RELAYED).ok()?.parse().ok()
 }
 
 /// Returns whether this command runs for a laptop.
 pub fn is_relayed() -> bool {
-    typed() != Typed::Here
+    std::env::var(RELAYED).is_ok()
+}
+
+/// Returns the service of the project in which this command was typed.
+pub fn project_service() -> Option<ServiceName> {
+    match is_relayed() {
+        true => std::env::var(SERVICE).ok()?.parse().ok(),
+        false => std::env::current_dir().ok()?.ancestors().find_map(service_of),
+    }
 }
 
 /// Ends a relayed command with its connection. Only for one at a terminal does the system do that.

@@ -1,47 +1,90 @@
-//! Option `-g`, which may be left out if there is only one group.
+//! Option `-g`, which may be left out if only one group can be meant.
 
 use baton_api::client::Client;
 use baton_api::exit::Failed;
 use baton_api::view::GroupView;
-use baton_protocol::id::GroupName;
+use baton_protocol::id::{GroupName, ServiceName};
+
+use crate::laptop::relay::project_service;
 
 /// Group that a command is about.
 #[derive(Clone, Debug, clap::Args)]
 pub struct GroupOption {
-    /// Group of servers [default: the only group of the mesh].
+    /// Group of servers [default: the only one, or the only one for the project's service].
     #[arg(short, long)]
     pub group: Option<GroupName>,
 }
 
 impl GroupOption {
-    /// Returns the option for the same command on another server, with a space before it.
-    pub fn as_option(&self) -> String {
-        self.group.as_ref().map(|group| format!(" -g {group}")).unwrap_or_default()
+    /// Returns the group that is named, or else the only one of the key, the mesh or the present project.
+    pub async fn resolve(self, client: &Client) -> Result<GroupName, Failed> {
+        self.resolve_for(client, project_service().as_ref()).await
     }
 
-    /// Returns the group that is named, or else the only one of the mesh.
-    pub async fn resolve(self, client: &Client) -> Result<GroupName, Failed> {
-        match self.group {
-            Some(group) => Ok(group),
-            None => self.among(&client.groups().await?),
+    /// Like [`Self::resolve`], for the project of this service.
+    pub async fn resolve_for(
+        self,
+        client: &Client,
+        service: Option<&ServiceName>,
+    ) -> Result<GroupName, Failed> {
+        match (&self.group, client.remote()) {
+            (Some(group), _) => Ok(group.clone()),
+            (None, Some(server)) => baton_deploy::remote::only_group(server),
+            (None, None) => self.among_for(&client.groups().await?, service),
         }
     }
 
     /// Like [`Self::resolve`], for these groups.
     pub fn among(self, groups: &[GroupView]) -> Result<GroupName, Failed> {
-        if let Some(group) = self.group {
-            return Ok(group);
+        self.among_for(groups, project_service().as_ref())
+    }
+
+    /// Like [`Self::resolve_for`], for these groups.
+    pub fn among_for(
+        self,
+        groups: &[GroupView],
+        service: Option<&ServiceName>,
+    ) -> Result<GroupName, Failed> {
+        let groups = Vec::from_iter(
+            groups.iter().map(|group| (group.name.as_str(), group.service.as_deref())),
+        );
+        self.group.map_or_else(|| choose(&groups, service.map(ServiceName::as_str)), Ok)
+    }
+}
+
+/// Chooses among groups with their services. One that has none yet may be meant for any project, such as a new `production` beside
+/// `staging`, so it is never passed over.
+fn choose(groups: &[(&str, Option<&str>)], service: Option<&str>) -> Result<GroupName, Failed> {
+    let fits = |own: Option<&str>| own.zip(service).is_none_or(|(own, service)| own == service);
+    let none_fits = !groups.iter().any(|(_, own)| fits(*own));
+    let names = Vec::from_iter(
+        groups.iter().filter(|(_, own)| none_fits || fits(*own)).map(|(name, _)| *name),
+    );
+    match names.as_slice() {
+        [only] => only.parse().map_err(Failed::error),
+        [] => Err(Failed::refused(
+            "the mesh has no group yet: baton group create NAME --servers SERVER,… --port PORT, or baton adopt",
+        )),
+        several => {
+            Err(Failed::refused(format!("name one of the groups with -g: {}", several.join(", "))))
         }
-        let names = Vec::from_iter(groups.iter().map(|group| group.name.as_str()));
-        match names.as_slice() {
-            [only] => only.parse().map_err(Failed::error),
-            [] => Err(Failed::refused(
-                "the mesh has no group yet: baton group create NAME --servers SERVER,… --port PORT, or baton adopt",
-            )),
-            several => Err(Failed::refused(format!(
-                "name one of the groups with -g: {}",
-                several.join(", ")
-            ))),
-        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_chosen_only_if_no_other_can_be_meant() {
+        let chosen =
+            |groups: &[_], service| choose(groups, service).ok().map(|group| group.to_string());
+        let (web, blog, new) = (("web", Some("shop")), ("blog", Some("blog")), ("new", None));
+        assert_eq!(chosen(&[web, blog], Some("shop")).unwrap(), "web");
+        assert_eq!(chosen(&[web, new], Some("wiki")).unwrap(), "new");
+        assert_eq!(chosen(&[web], Some("wiki")).unwrap(), "web");
+        assert_eq!(chosen(&[web, new], Some("shop")), None);
+        assert_eq!(chosen(&[web, ("staging", Some("shop"))], Some("shop")), None);
+        assert_eq!([None, Some("wiki")].map(|service| chosen(&[web, blog], service)), [None, None]);
     }
 }

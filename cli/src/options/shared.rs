@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use baton_api::caller::Caller;
 use baton_api::client::Client;
+use baton_api::exit::Failed;
 use baton_files::paths::{DATA_DIR, SOCKET};
 use clap::Args;
 
@@ -31,7 +32,7 @@ pub struct Shared {
     #[arg(long, global = true, env = "BATON_MESH", value_name = "NAME")]
     pub mesh: Option<baton_protocol::id::MeshName>,
     /// Server of the mesh that deploys for this machine, which is outside: HOST or HOST:PORT. Separate several by commas. Only for
-    /// `baton deploy` and `baton plan`, with a key in the variable BATON_KEY.
+    /// deploy, plan, rollback, rollout and logs, with a key in the variable BATON_KEY.
     #[arg(long, global = true, env = "BATON_REMOTE", value_name = "HOST", value_delimiter = ',')]
     pub remote: Vec<String>,
     /// Output format.
@@ -40,6 +41,9 @@ pub struct Shared {
     /// Servers on which the command works, if not on this machine.
     #[arg(skip)]
     pub laptop: Option<Laptop>,
+    /// Client for the server of `--remote`, if the command works through that.
+    #[arg(skip)]
+    pub outside: Option<Client>,
 }
 
 /// An empty text stands for this machine.
@@ -59,9 +63,19 @@ impl Shared {
         is_declined || self.socket.is_some() || self.data_dir != Path::new(DATA_DIR)
     }
 
-    /// Returns a client for the node of this machine.
+    /// Returns a client for the node on which the command works.
     pub fn client(&self) -> Client {
-        Client::Local(self.socket_path())
+        self.outside.clone().unwrap_or_else(|| Client::Local(self.socket_path()))
+    }
+
+    /// Refuses the first of these options that is given, if the command has only a key.
+    pub fn refuse_from_outside(&self, options: &[(&str, bool)]) -> Result<(), Failed> {
+        match options.iter().find(|(_, is_given)| *is_given && self.outside.is_some()) {
+            Some((option, _)) => Err(Failed::refused(format!(
+                "{option} works only on a server of the mesh, without --remote"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Returns this command as the code that works for it sees it.

@@ -2,29 +2,10 @@
 
 use std::path::PathBuf;
 
-use baton_deploy::names_files;
 use baton_files::engine::Engine;
-use baton_protocol::id::Version;
 use baton_source::asset::AssetChoice;
 use baton_source::checksum::Checksum;
 use baton_source::image::ImageChoice;
-
-/// Source of a release, as a command names it.
-pub struct Files {
-    pub what: String,
-    pub asset: AssetChoice,
-    pub image: ImageChoice,
-    pub version: Option<Version>,
-    /// Whether the `[build]` of a directory runs first.
-    pub builds: bool,
-}
-
-impl Files {
-    /// Returns whether these are files, and not a version that the mesh has.
-    pub fn are_named(&self) -> bool {
-        names_files(&self.what, &self.asset, &self.image)
-    }
-}
 
 /// Options that name an asset of a GitHub release.
 #[derive(Clone, Debug, Default, clap::Args)]

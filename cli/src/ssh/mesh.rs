@@ -9,7 +9,7 @@ use baton_api::view::{NodeView, Status};
 use baton_backup::import;
 use baton_host::keys;
 use baton_node::monitor::rules::{Finding, Observations, connections};
-use baton_protocol::id::{GroupName, KeyId, KeyName, NodeName};
+use baton_protocol::id::{ChunkHash, GroupName, KeyId, KeyName, NodeName};
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::Rights;
 use baton_provision::admission::{credential, token};
@@ -101,6 +101,8 @@ pub enum Step {
     MakeRoom(NodeName),
     /// Gives roles to the successor of a dead server. Gives the lines for a person.
     Succeed(Succession),
+    /// Ends the build of an upload.
+    CancelBuild(ChunkHash),
     /// Gives the changes that a request would make.
     Plan(Box<Request>),
     /// Makes those changes, if they still are the ones that were shown.
@@ -140,6 +142,9 @@ impl Step {
             Self::Roles(name) => json!(shared.client().roles(&name).await?),
             Self::MakeRoom(name) => json!(make_room(shared, &name).await?),
             Self::Succeed(succession) => json!(succession.carry_out(shared).await?),
+            Self::CancelBuild(upload) => {
+                baton_deploy::job::cancel(upload).await.map(|()| Value::Null)?
+            }
             Self::Plan(request) => {
                 json!(block_in_place(|| Plan::of(&request)).map_err(Failed::refused)?.shown())
             }

@@ -193,7 +193,7 @@ impl Remote {
         let host = &self.host;
         if connection.is_lost() {
             return Err(Failed::error(format!(
-                "the connection to {host} was lost. A rollout that has begun goes on. To continue, repeat this command"
+                "the connection to {host} was lost. A build or a rollout that has begun goes on. To continue, repeat this command"
             )));
         }
         match output(self.ssh("true", "-T"), None, Input::Nothing)

@@ -59,6 +59,19 @@ impl Signals {
     }
 }
 
+/// Calls `last` before SIGHUP ends this process.
+pub fn before_hangup(last: fn()) -> Result<(), Failed> {
+    if !ignores_hangup() {
+        let mut hangup = signal(SignalKind::hangup()).map_err(Failed::error)?;
+        tokio::spawn(async move {
+            hangup.recv().await;
+            last();
+            std::process::exit(128 + Signal::HUP.as_raw());
+        });
+    }
+    Ok(())
+}
+
 /// Waits until neither the output nor the errors of this process have a reader.
 pub async fn unheard() {
     loop {

@@ -14,8 +14,8 @@ module BatonMesh
 
   class << self
     # Runs baton, and returns the last JSON value that it prints. Commands that wait print their events before the result.
-    def call(*arguments, input: '')
-      code, output, messages = execute(['-o', 'json', *arguments], input)
+    def call(*arguments, input: '', **options)
+      code, output, messages = execute(['-o', 'json', *arguments], input, **options)
       result = JSON.parse(output.lines.last) unless output.empty?
       return result if code.zero?
 
@@ -25,10 +25,10 @@ module BatonMesh
 
     # Returns the exit code, standard output and standard error of baton. The outputs go to files: a guarded command may start a
     # daemon, which would keep a pipe open for ever.
-    def execute(arguments, input = '')
+    def execute(arguments, input = '', **options)
       files = Array.new(2) { Tempfile.new('baton') }
       IO.pipe do |reader, writer|
-        process = start(arguments, in: reader, out: files[0].to_io, err: files[1].to_io)
+        process = start(arguments, in: reader, out: files[0].to_io, err: files[1].to_io, **options)
         feed(reader, writer, input)
         _, status = Process.wait2(process)
         [status.exitstatus || (128 + status.termsig), *files.map { |file| File.read(file.path, encoding: 'UTF-8').scrub.strip }]
@@ -211,20 +211,27 @@ module BatonMesh
       "partly #{@unfinished['version']}"
     end
 
-    def deploy(version, source:, service:, timeout:)
+    def deploy(version, source:, project:, service:, timeout:)
       options = ["--group=#{@name}", "--timeout=#{timeout}"]
       return follow(options) if @unfinished && @unfinished['version'] == version
 
       # The source may hold newer files by now. Going back must use the release that the servers have.
       known = sequences(service || @group['service'])
       return go_back(version, options) if earlier?(version, known)
-      return BatonMesh.call('deploy', *options, '--', version) if source.nil? || known.key?(version)
+      return BatonMesh.call('deploy', *options, '--', version) if [source, project].none? || known.key?(version)
 
       options << "--service=#{service}" if service
-      BatonMesh.call('deploy', *options, "--version=#{version}", '--', source)
+      deploy_new([*options, "--version=#{version}"], source, project)
     end
 
     private
+
+    def deploy_new(options, source, project)
+      raise Error, 'Set either project, which a server builds, or source' if source && project
+      return BatonMesh.call('deploy', *options, chdir: project) if project && File.directory?(project)
+
+      BatonMesh.call('deploy', *options, '--', source || project)
+    end
 
     # Reports the end of the last rollout. A new rollout of a failed version would take a server down in every run of the agent.
     def follow(options)

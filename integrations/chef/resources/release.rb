@@ -6,6 +6,7 @@ description 'Deploys a version to a group, and waits for the end of the rollout.
 
 property :group, String, name_property: true
 property :version, String, required: true
+property :project, String, desired_state: false
 property :source, String, desired_state: false
 property :service, String, desired_state: false
 property :timeout, String, default: '30m', desired_state: false
@@ -19,6 +20,7 @@ end
 action :deploy do
   converge_if_changed :version do
     release = BatonMesh::Release.new(new_resource.group)
-    release.deploy(new_resource.version, source: new_resource.source, service: new_resource.service, timeout: new_resource.timeout)
+    release.deploy(new_resource.version,
+                   project: new_resource.project, source: new_resource.source, service: new_resource.service, timeout: new_resource.timeout)
   end
 end

@@ -1,16 +1,19 @@
 #!/bin/sh
-# Deploys a directory from a CI job. The GitHub Action, the GitLab component, the Jenkins step and the CircleCI orb run this
+# Deploys a project or a directory from a CI job. The GitHub Action, the GitLab component, the Jenkins step and the CircleCI orb run this
 # script. Three of them need a copy of it: after a change, run integrations/ci/copy.
 #
 # The script reads these variables:
 #   BATON_REMOTE     server that takes the release: HOST or HOST:PORT. Separate several by commas
 #   BATON_KEY        key that `baton key new` has printed
 #   BATON_GROUP      group to deploy to
-#   BATON_DIRECTORY  directory to release. If it does not exist, the servers must know the version already
+#   BATON_PROJECT    directory of a checkout with a baton.toml. A server runs its [build]
+#   BATON_DIRECTORY  finished files to release instead. If the directory does not exist, the servers must know the version already
 #   BATON_VERSION    version of the release [default: the commit]
 #   BATON_SERVICE    service, instead of the one in baton.toml
 #   BATON_TIMEOUT    how long to wait for the end of the rollout, such as 30m
 #   BATON_WAIT       false: exit as soon as the rollout has started
+#   BATON_APPROVAL   fail: an awaited approval fails the job [default]. pause: the job succeeds there.
+#                    promote: deploy nothing, approve the rollout of this version, and go on as with pause
 #   BATON_PROGRAM    version of baton to download, such as 0.5.0, or path or URL of the program, if it is not installed
 #   BATON_SHA256     SHA-256 checksum of that program, or of the .tar.gz of that version [default: as the release lists it]
 #   BATON_RELEASES   address of baton's releases, from which a version is downloaded
@@ -24,7 +27,7 @@ newline='
 '
 : "${BATON_REMOTE:=}" "${BATON_KEY:=}" "${BATON_GROUP:=}" "${BATON_DIRECTORY:=}" "${BATON_SERVICE:=}" "${BATON_TIMEOUT:=}"
 : "${BATON_WAIT:=true}" "${BATON_PROGRAM:=}" "${BATON_SHA256:=}" "${BATON_OUTPUT:=/dev/null}" "${BATON_SUMMARY:=/dev/null}"
-: "${BATON_RELEASES:=}"
+: "${BATON_RELEASES:=}" "${BATON_PROJECT:=}" "${BATON_APPROVAL:=fail}"
 # Names of the commit in GitHub Actions, GitLab, CircleCI and Jenkins.
 : "${BATON_VERSION:=${GITHUB_SHA:-${CI_COMMIT_SHA:-${CIRCLE_SHA1:-${GIT_COMMIT:-}}}}}"
 # A line end in these values would add lines of its own to the output file.
@@ -150,53 +153,96 @@ case $version in
   '') refuse "The version is missing, and this job does not know its commit." ;;
   -*) refuse "A version cannot begin with a hyphen: baton would take it for an option." ;;
 esac
-find_program
-
-if [ -d "$BATON_DIRECTORY" ]; then
-  no_directory=
-  set -- deploy "$BATON_DIRECTORY" -g "$BATON_GROUP" --version "$BATON_VERSION"
-  [ -z "$BATON_SERVICE" ] || set -- "$@" --service "$BATON_SERVICE"
-else
-  # Jobs that go back to an earlier release may have no directory: the artifacts of its build have expired.
-  no_directory="There is no directory \"$BATON_DIRECTORY\", so only a release that the servers have already can be deployed."
-  set -- deploy "$BATON_VERSION" -g "$BATON_GROUP"
-fi
-[ -z "$BATON_TIMEOUT" ] || set -- "$@" --timeout "$BATON_TIMEOUT"
+case $BATON_APPROVAL in
+  fail | pause | promote) ;;
+  *) refuse "approval must be fail, pause or promote, and not \"$BATON_APPROVAL\"." ;;
+esac
 case $BATON_WAIT in
   # CircleCI passes a boolean parameter as 1 or 0.
   true | 1) BATON_WAIT=true ;;
-  false | 0) set -- "$@" --no-wait ;;
+  false | 0) BATON_WAIT=false ;;
   *) refuse "wait must be true or false, and not \"$BATON_WAIT\"." ;;
 esac
-
-echo "Deploying $version to $group through $BATON_REMOTE"
+find_program
 export BATON_REMOTE BATON_KEY
-# On standard output, baton prints one line of JSON for each event, and the result as the last line.
-: >"$work/answer"
-{
-  {
-    code=0
-    "$program" "$@" -o json 2>&3 || code=$?
-    echo "$code" >"$work/code"
-  } | while IFS= read -r line; do
-    printf '%s\n' "$line" >"$work/answer"
-    field event
-  done
-} 3>&1 | tee "$work/messages"
-code=$(cat "$work/code")
+no_directory=
+place=.
 
+# Runs baton in $place, and puts its exit code into $code. On standard output, baton prints one line of JSON for each event, and
+# the result as the last line.
+# Usage: run_baton ARGUMENT...
+run_baton() {
+  : >"$work/answer"
+  {
+    {
+      code=0
+      (CDPATH='' cd -- "$place" && exec "$program" "$@" -g "$BATON_GROUP" -o json) 2>&3 || code=$?
+      echo "$code" >"$work/code"
+    } | while IFS= read -r line; do
+      printf '%s\n' "$line" >"$work/answer"
+      field event
+    done
+  } 3>&1 | tee "$work/messages"
+  code=$(cat "$work/code")
+}
+
+deploy() {
+  set -- --version "$BATON_VERSION"
+  [ -z "$BATON_SERVICE" ] || set -- "$@" --service "$BATON_SERVICE"
+  if [ -n "$BATON_PROJECT" ]; then
+    [ -z "$BATON_DIRECTORY" ] || refuse "Set either project, which a server builds, or directory, which has finished files."
+    [ -f "$BATON_PROJECT/baton.toml" ] || refuse "There is no $BATON_PROJECT/baton.toml. Does the job check out the repository?"
+    place=$BATON_PROJECT
+  elif [ -d "$BATON_DIRECTORY" ]; then
+    set -- "$BATON_DIRECTORY" "$@"
+  else
+    # Jobs that go back to an earlier release may have no directory: the artifacts of its build have expired.
+    no_directory="There is no directory \"$BATON_DIRECTORY\", so only a release that the servers have already can be deployed."
+    set -- "$BATON_VERSION"
+  fi
+  [ -z "$BATON_TIMEOUT" ] || set -- "$@" --timeout "$BATON_TIMEOUT"
+  [ "$BATON_WAIT" = true ] || set -- "$@" --no-wait
+  echo "Deploying $version to $group through $BATON_REMOTE"
+  run_baton deploy "$@"
+}
+
+# Waits until the group's last rollout ends or pauses. The button of an older pipeline must not approve a newer release.
+await_own_rollout() {
+  run_baton rollout show --wait --timeout "${BATON_TIMEOUT:-1h}"
+  case $(field version) in
+    '' | "$version" | "$version"-build[0-9]*) ;;
+    *) finish 5 conflict "$version was not promoted" "The last rollout of $group is that of $(field version)." ;;
+  esac
+}
+
+promote() {
+  [ "$BATON_WAIT" = true ] || refuse "A job that promotes always waits. Remove wait."
+  echo "Promoting $version on $group through $BATON_REMOTE"
+  await_own_rollout
+  [ "$(field awaits_approval)" = true ] || return 0
+  run_baton rollout promote
+  [ "$code" != 0 ] || await_own_rollout
+}
+
+if [ "$BATON_APPROVAL" = promote ]; then promote; else deploy; fi
+
+# A further build of a commit has a version of its own.
+case $(field version) in "$version"-build[0-9]*) version=$(field version) ;; esac
 previous=$(field previous)
 reason=$(field reason)
 servers="$(field arrived) of $(field total) servers"
 rollout=$(field id)
-# Last error message, for results without an answer in JSON.
-error=$(awk '/^(baton|error): / { text = ""; found = 1; sub(/^[a-z]*: /, "") }
+# Last error message, for results without an answer in JSON. That of a failed build quotes the errors of other programs.
+error=$(awk '/^baton: / || /^error: / && found != "baton:" { text = ""; found = $1; sub(/^[a-z]*: /, "") }
   found { text = text $0 "\n" }
   END { printf "%s", text }' "$work/messages")
 status="On a server, \`baton rollout show -g $group\` shows the state of each server."
 choice="On a server, continue with \`baton rollout resume -g $group\`, or go back with \`baton rollback -g $group\`."
 # Some pauses need another command, which their reason names.
 case $reason in *"baton rollout promote"* | *"baton task"*) choice="Run one of these commands on a server." ;; esac
+if [ "$code" = 4 ] && [ "$BATON_APPROVAL" != fail ] && [ "$(field awaits_approval)" = true ]; then
+  finish 0 awaits-approval "$version awaits an approval on $group" "" "A job with approval: promote gives it. Until then, $group takes no other release."
+fi
 case $code in
   0)
     [ "$BATON_WAIT" = true ] || {

@@ -1,5 +1,5 @@
 /**
- * Deploys a directory, and waits until all servers of the group run it. See batonDeploy.txt for the options.
+ * Deploys a project or a directory, and waits until all servers of the group run it. See batonDeploy.txt for the options.
  *
  * Afterwards, these variables of the build contain the result: BATON_RESULT, BATON_MESSAGE, BATON_RELEASE and
  * BATON_ROLLOUT.
@@ -8,7 +8,7 @@ void call(Map options) {
     Map variables = [
         remote: 'BATON_REMOTE', group: 'BATON_GROUP', directory: 'BATON_DIRECTORY', version: 'BATON_VERSION',
         service: 'BATON_SERVICE', timeout: 'BATON_TIMEOUT', wait: 'BATON_WAIT', program: 'BATON_PROGRAM',
-        sha256: 'BATON_SHA256',
+        sha256: 'BATON_SHA256', project: 'BATON_PROJECT', approval: 'BATON_APPROVAL',
     ]
     String output = "${pwd(tmp: true)}/baton-${options.group}.env"
     List settings = ["BATON_OUTPUT=${output}"]
@@ -30,11 +30,16 @@ void call(Map options) {
         }
     }
 
-    env.BATON_MESSAGE = "The deployment to ${options.group} ended without a result"
+    Map results = [:]
     for (String line in readFile(output).readLines()) {
         int equals = line.indexOf('=')
-        env[line.substring(0, equals)] = line.substring(equals + 1)
+        results.put(line.substring(0, equals), line.substring(equals + 1))
     }
+    // The sandbox of Jenkins allows no computed name here.
+    env.BATON_RELEASE = results.BATON_RELEASE ?: ''
+    env.BATON_ROLLOUT = results.BATON_ROLLOUT ?: ''
+    env.BATON_RESULT = results.BATON_RESULT ?: 'error'
+    env.BATON_MESSAGE = results.BATON_MESSAGE ?: "The deployment to ${options.group} ended without a result"
     if (code != 0) {
         error("${env.BATON_MESSAGE} (exit code ${code})")
     }

@@ -194,6 +194,10 @@ impl World {
                 let (group, person) = (group(), person());
                 (self.order(Operation::Steer { group, order, person }) && steered).into()
             }
+            Fault::SteerOn { host, order } => {
+                self.operate(host, Operation::Steer { group: group(), order, person: person() }, 0);
+                true.into()
+            }
             Fault::Cap { count } => {
                 let change = capped(Cap { count: Some(count), ..Cap::default() });
                 let (group, person) = (group(), person());
@@ -264,10 +268,18 @@ impl World {
 
     /// Sends an order to a random daemon. Returns whether one is running.
     fn order(&mut self, operation: Operation) -> bool {
-        let alive = self.alive();
-        let host = self.rng.pick(&alive).copied();
+        let hosts = self.with_operator();
+        let host = self.rng.pick(&hosts).copied();
         self.operate(host.unwrap_or_default(), operation, 0);
         host.is_some()
+    }
+
+    /// Returns the living hosts, without one whose key may only deploy.
+    pub(crate) fn with_operator(&self) -> Vec<Host> {
+        let key = |host: &Host| self.hosts[*host].config.operator.as_ref();
+        let may_order =
+            |host: &Host| key(host).is_none_or(|key| !key.credential().rights.groups.is_empty());
+        self.alive().into_iter().filter(may_order).collect()
     }
 
     /// Overrides the permit of `host`, or a random one if it has none, because holders are few.

@@ -224,6 +224,8 @@ pub(crate) enum Fault {
     GoBack,
     /// Operator order: deploy the release under way again.
     Repeat { allow_downtime: bool },
+    /// Order about the rollout under way, with the key of this host.
+    SteerOn { host: Host, order: Order },
     /// Operator order: set the cap.
     Cap { count: u32 },
     /// Operator order: remove a node from the mesh.
@@ -290,6 +292,7 @@ impl Fault {
             Self::Burst { .. } => "burst of errors",
             Self::Reload => "balancer reloaded",
             Self::Hurry { .. } => "order: limits of a rollback",
+            Self::SteerOn { .. } => "order of a key",
             Self::GoBack => "order: go back",
             Self::Repeat { .. } => "order: deploy again",
             Self::Lies { manner, .. } => manner.kind(),
@@ -370,6 +373,7 @@ impl Fault {
             | Self::PortTaken { .. }
             | Self::Hurry { .. }
             | Self::GoBack
+            | Self::SteerOn { .. }
             | Self::Repeat { .. }
             | Self::Reboot { .. } => Duration::ZERO,
         }
@@ -378,6 +382,7 @@ impl Fault {
     pub(crate) fn hosts(&self) -> Vec<Host> {
         match self {
             Self::Crash { host, .. }
+            | Self::SteerOn { host, .. }
             | Self::Away { host, .. }
             | Self::ShutDown { host, .. }
             | Self::CrashFollower { host, .. }

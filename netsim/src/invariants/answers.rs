@@ -116,14 +116,19 @@ impl Ledger {
     }
 }
 
-/// Whether a change of the settings is rightly refused, because the server's key may release nothing.
+/// Whether an order is refused before the log, because the server's key may release nothing, or is no operator.
 pub(super) fn lacks_right(
     key: Option<&Signer>,
     operation: &Operation,
     answer: &Result<Answer, Failure>,
 ) -> bool {
-    key.is_some_and(|it| it.credential().rights.services.is_empty())
-        && matches!((operation, answer), (Operation::ChangeSettings(_), Err(Failure::Refused(_))))
+    let (Some(key), Err(Failure::Refused(_))) = (key, answer) else { return false };
+    let rights = &key.credential().rights;
+    match operation {
+        Operation::ChangeSettings(_) => rights.services.is_empty(),
+        Operation::Steer { group, .. } => !rights.groups.contains(group),
+        _ => false,
+    }
 }
 
 /// Whether the answer rightly says that the mesh, as the node knows it, is below the level of the order.

@@ -49,7 +49,8 @@ impl Gates {
         let active = |fleet: &Fleet| {
             let group = fleet.groups().get(&group())?;
             let rollout = group.active()?;
-            let needs_none = rollout.promoted || group.completed.contains(&rollout.release);
+            let needs_none =
+                rollout.promoted || rollout.approved || group.completed.contains(&rollout.release);
             Some((
                 rollout.id,
                 rollout.stage + usize::from(rollout.has_switched()),

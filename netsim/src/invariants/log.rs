@@ -156,6 +156,7 @@ impl Judge {
         self.decided = self.decided.split_off(&index);
         let Ok(verified) = VerifiedCommand::read(bytes) else { return };
         self.check(operators::check(&verified, &applied));
+        self.check(super::ownership::check(&before, &self.newest, &verified));
         self.check(freeze::check(&before, &self.newest, verified.at));
         self.check(maintenance::check_reboot(&before, hosts, &verified, &applied));
         self.moved_on(now, hosts, &before, Some(&Committed { decided, verified: &verified }));

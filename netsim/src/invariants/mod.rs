@@ -28,6 +28,7 @@ mod levels;
 mod log;
 mod maintenance;
 mod operators;
+mod ownership;
 mod port;
 pub(crate) mod portions;
 mod presence;

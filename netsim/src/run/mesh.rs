@@ -19,7 +19,7 @@ use baton_protocol::rng::Rng;
 use baton_protocol::swarm::Bandwidth;
 use baton_protocol::time::UnixTime;
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
-use baton_protocol::trust::credential::{Rights, Scope, Signer};
+use baton_protocol::trust::credential::{Permission, Rights, Scope, Signer};
 use baton_protocol::trust::key::SecretKey;
 use baton_protocol::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
 
@@ -114,6 +114,12 @@ impl Mesh {
             Rights::orders(Scope::All),
             None,
         )
+    }
+
+    pub(crate) fn ci_key(&self) -> Signer {
+        let permissions = [Permission::Rollback, Permission::Promote].into();
+        let rights = Rights { permissions, ..Rights::deployer(Scope::All, Scope::All) };
+        Signer::appoint(&self.root, SecretKey::from_seed([3; 32]), name("ci"), rights, None)
     }
 
     /// Returns a new token, as the removal of a node withdraws that of the node. It names no voters: `config` adds them.

@@ -78,6 +78,11 @@ fn good_value(world: &mut World) -> String {
 impl Director {
     /// Hands out the keys, before any daemon starts.
     pub(super) fn hand_out_keys(&self, world: &mut World) {
+        if let Some(host) =
+            self.options.story.as_ref().and_then(|story| story.origin.filter(|_| story.ci_key))
+        {
+            world.hosts[host].config.operator = Some(world.mesh.ci_key());
+        }
         if self.options.settings {
             world.hosts[0].config.recovery = Some(world.mesh.root().clone());
             world.hosts[WITHOUT_RIGHT].config.operator =

@@ -258,8 +258,8 @@ impl Director {
     }
 
     pub(crate) fn anybody(&self, world: &mut World) -> Host {
-        let alive = world.alive();
-        world.rng.pick(&alive).copied().unwrap_or_default()
+        let hosts = world.with_operator();
+        world.rng.pick(&hosts).copied().unwrap_or_default()
     }
 
     /// Seeds the next release somewhere, and orders its rollout a little later.

@@ -19,6 +19,7 @@ use crate::faults::triggered_actions::{Action, Trigger};
 use crate::host::balancer::Traits;
 use crate::host::store::ReleaseBehavior;
 use crate::host::users::Load;
+use crate::run::mesh::name;
 use crate::run::shape::{Shape, capped};
 use crate::run::source::Push;
 
@@ -75,6 +76,9 @@ pub struct Story {
     cap: u32,
     /// Host on which the releases are seeded; any one by default.
     pub(crate) origin: Option<Host>,
+    /// Whether that host has only the key of a CI system, and the first stage of a rollout awaits an approval.
+    #[serde(default)]
+    pub(crate) ci_key: bool,
     /// Releases after the first one, each rolled out when the one before is over.
     #[serde(default)]
     pub(crate) releases: Vec<ReleaseBehavior>,
@@ -257,10 +261,14 @@ impl Story {
         let absent_after_ms = Some(self.absent_after.as_millis() as u64).filter(|it| *it > 0);
         let strategy = self.blue_green.then_some(Strategy::BlueGreen);
         let keep = self.blue_green.then_some(Duration::ZERO);
-        let (witness, policy) = (
+        let (witness, mut policy) = (
             self.witness,
             PolicyChange { watch_ms, absent_after_ms, strategy, keep, ..capped(cap) },
         );
+        if self.ci_key {
+            (policy.stages, policy.soak) = (Some(vec![25, 100]), Some(Duration::from_secs(40)));
+            policy.gates = Some(vec![name("approval")]);
+        }
         let level = if self.upgrades { Level::LOWEST } else { Level::HIGHEST };
         let (balancer, hooks) =
             (self.balancer.map(|host| Traits::haproxy(host, self.users.clone(), seed)), self.hooks);

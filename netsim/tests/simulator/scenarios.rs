@@ -63,6 +63,7 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::RollbackWaitsForDead, "no server goes back"),
         (Mutant::LastServerTaken, "the last serving server"),
         (Mutant::RollbackReversed, "rule Repetition"),
+        (Mutant::KeyPassesAnything, "rule Own work"),
         (Mutant::DowntimeAssumed, "rule Downtime"),
         (Mutant::RollbackWaitsForBalancer, "no server goes back"),
         (Mutant::SilentBalancerPassed, "rule Dead balancer"),

@@ -172,6 +172,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::RollbackWaitsForDead
         | Mutant::LastServerTaken
         | Mutant::RollbackReversed
+        | Mutant::KeyPassesAnything
         | Mutant::DowntimeAssumed
         | Mutant::RollbackWaitsForBalancer
         | Mutant::SilentBalancerPassed

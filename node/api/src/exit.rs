@@ -3,8 +3,10 @@
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitCode, ExitStatus};
 
+use serde::{Deserialize, Serialize};
+
 /// Exit code of a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Exit {
     /// The command has done its work.
@@ -60,7 +62,7 @@ pub fn code_of(status: ExitStatus) -> ExitCode {
 }
 
 /// Error message with its exit code.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Failed {
     /// Message that says what is wrong, and what to do.
     pub message: String,

@@ -3,11 +3,12 @@
 //! This crate needs nothing that only Linux has, so that the client can run on a laptop.
 //!
 //! * `routes`: the table of all calls; [`client`]: makes them
-//! * [`request`], [`remote_request`]: their bodies; [`problem`]: their errors
+//! * [`request`], [`remote_request`], [`build_job`]: their bodies; [`problem`]: their errors
 //! * [`view`], [`health`], [`monitoring`], [`export`], [`environment`], [`output`]: their answers
 //! * [`caller`], [`exit`], [`text`], [`wall_clock`]: what the work of every command needs; [`systemctl`], [`http_client`]: calls to systemd and to the web
 
 pub mod balancer_kind;
+pub mod build_job;
 pub mod caller;
 pub mod client;
 mod command_names;

@@ -1,9 +1,12 @@
 //! Bodies of the calls from outside the mesh.
 
 use baton_protocol::artifact::header::SignedHeader;
-use baton_protocol::id::{GroupName, ReleaseId};
+use baton_protocol::fleet::output_pass::OutputPass;
+use baton_protocol::id::{GroupName, NodeId, ReleaseId};
 use baton_protocol::swarm::Bitmap;
 use serde::{Deserialize, Serialize};
+
+use crate::output::OutputQuery;
 
 /// Answer to the offer of a release.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,4 +52,22 @@ pub struct RemotePlanRequest {
     pub group: GroupName,
     /// Version or id of a release.
     pub release: Option<String>,
+}
+
+/// Servers whose logs a key can read.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LogSources {
+    /// Server that reads them for the key, and needs its pass.
+    pub reader: NodeId,
+    /// Servers of the group.
+    pub servers: Vec<String>,
+}
+
+/// Request of a key for the lines of one server.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RemoteOutputRequest {
+    /// Lines to read.
+    pub query: OutputQuery,
+    /// Proof for that server that the key has asked.
+    pub pass: OutputPass,
 }

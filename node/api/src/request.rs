@@ -102,6 +102,9 @@ pub struct SeedRequest {
     /// Inputs of the build that has made the directory, if any.
     #[serde(default)]
     pub build: Option<BuildRecord>,
+    /// Build job whose key signs the release, instead of the key of this server.
+    #[serde(default)]
+    pub job: Option<u64>,
 }
 
 /// Request to announce the credential of a key.

@@ -10,6 +10,7 @@ use baton_protocol::fleet::signed_command::OutsideOrder;
 use baton_protocol::trust::certificate::Certificate;
 use hyper::Method;
 
+use super::build_job::{BuildMessage, BuilderView};
 use super::client::Client;
 use super::environment::ServiceEnvironment;
 use super::export::Export;
@@ -17,7 +18,9 @@ use super::health::MeshHealth;
 use super::monitoring::{Link, NumberedEvent, Trial};
 use super::needs::{Lacking, NeedsRequest};
 use super::output::{OutputPage, OutputQuery};
-use super::remote_request::{Draft, DraftRequest, Offered, RemotePlanRequest};
+use super::remote_request::{
+    Draft, DraftRequest, LogSources, Offered, RemoteOutputRequest, RemotePlanRequest,
+};
 use super::request::{
     Accepted, ActionRequest, After, ByPerson, CredentialRequest, DeployRequest, FetchRequest,
     GroupRequest, LimitsRequest, Lines, MaintenanceRequest, OrderRequest, OverrideRequest,
@@ -205,6 +208,10 @@ routes! {
     GET "/v1/logs/{group}/servers/{name}" output(group, name) with OutputQuery -> OutputPage;
     "Show the environment of a service"
     GET "/v1/environments/{group}" environment(group) -> ServiceEnvironment;
+    "Name the server that builds for a group"
+    GET "/v1/builders/{group}" builder(group) -> BuilderView;
+    "Pass a signed call on to the server that builds"
+    POST "/v1/builders/{group}/calls" call_builder(group) with BuildMessage -> BuildMessage;
     "Show where releases are built"
     GET "/v1/build-directories/{group}" build_directory(group) -> PathBuf;
     "Check the configuration, and start the daemon again with it"
@@ -219,6 +226,12 @@ routes! {
     POST "/v1/plan" plan_from_outside() with RemotePlanRequest -> Plan;
     "Draft the order to deploy a release"
     POST "/v1/drafts" draft() with DraftRequest -> Draft;
+    "Draft an order about the rollout under way"
+    POST "/v1/rollouts/{group}/drafts" draft_steering(group) with OrderRequest -> Vec<u8>;
+    "List the servers whose logs a key can read"
+    GET "/v1/logs/{group}/servers" log_sources(group) -> LogSources;
+    "Read the lines of a service with the pass of a key"
+    POST "/v1/logs/{group}/servers/{name}" output_from_outside(group, name) with RemoteOutputRequest -> OutputPage;
     "Give an order that a key has signed"
     POST "/v1/orders" order_from_outside() with OutsideOrder -> Accepted;
 }

@@ -12,6 +12,7 @@ use baton_protocol::fleet::settings::edit::Reach;
 use baton_protocol::fleet::settings::keys::Secret;
 use baton_protocol::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
 use baton_protocol::node::Node;
+use baton_protocol::trust::release;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -232,6 +233,13 @@ impl Builds {
         let registered = node.fleet().releases().iter().map(|(id, it)| (*id, &it.header));
         let here = node.agent().library().headers().map(|(signed, header)| (signed.id(), header));
         let mut comparison = node.compare_builds(group);
+        let is_revoked = |id| {
+            let (fleet, mesh) = (node.fleet(), node.config().mesh);
+            fleet.credentials().iter().any(|key| key.is_revoked())
+                && fleet.releases().get(&id).is_some_and(|known| {
+                    release::verify(&known.signed, mesh, fleet.credentials()).is_err()
+                })
+        };
         let earlier = |(id, header): (ReleaseId, &Header)| EarlierBuild {
             id,
             service: header.service.clone(),
@@ -240,6 +248,7 @@ impl Builds {
             origin: header.origin.clone(),
             sources: header.build.as_ref().map(|it| it.sources),
             other_values: comparison.other_values(header),
+            is_revoked: is_revoked(id),
         };
         let releases =
             BTreeMap::from_iter(here.chain(registered)).into_iter().map(earlier).collect();

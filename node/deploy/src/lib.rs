@@ -1,36 +1,43 @@
 //! Deployments, as the command of a person sees them: from a [source](baton_source) to the end of the rollout.
 //!
-//! * [`plan`]: what a deployment would do; [`seeding`]: makes the release on this server; [`wait`]: follows the rollout
+//! ssh, `--remote` and `follow` all take the way of [`begin`]. They differ only in the key that signs.
+//!
+//! * [`input`]: what is deployed; [`plan`]: what that would do; `release`: makes the release, by [`seeding`]; [`orders`]: start and steer the rollout; [`wait`]: follows it
 //! * `omissions`: files of the source that the service will not see; `queue`: waits for other rollouts; `repetition`: recognizes a repeated command
-//! * [`remote`]: the same from a machine outside the mesh, which has [`signed`] the release itself
-//! * [`build`]: runs the `[build]` of a source; [`follow`]: deploys each push
+//! * [`build`]: runs the `[build]` of a source; [`job`]: lets that outlast the command, on the right server
+//! * [`remote`]: finished files from a machine outside the mesh, which has [`signed`] them itself; [`follow`]: deploys each push
 
 pub mod build;
 mod exposure;
 pub mod follow;
+pub mod input;
+pub mod job;
 mod omissions;
+pub mod orders;
 pub mod plan;
 mod queue;
+mod release;
 pub mod remote;
 mod repetition;
 pub mod seeding;
 pub mod signed;
 pub mod wait;
 
-use std::path::Path;
 use std::time::Duration;
 
 use baton_protocol::fleet::command::Direction;
-use baton_protocol::id::{ChunkHash, GroupName, NodeName, RolloutId, ServiceName, Version};
+use baton_protocol::id::{GroupName, NodeName, RolloutId, ServiceName, Version};
+use serde::{Deserialize, Serialize};
 
-use crate::build::{Built, Wanted};
+use crate::build::Wanted;
+use crate::input::{Files, Input};
+use crate::orders::Chosen;
+use crate::release::Maker;
+use crate::repetition::Preflight;
 use baton_api::caller::{Caller, person};
-use baton_api::exit::{Exit, Failed};
+use baton_api::exit::Failed;
 use baton_api::request::{Accepted, DeployRequest, RestartRequest};
 use baton_service::adopted::changes;
-use baton_source::asset::AssetChoice;
-use baton_source::git::Repository;
-use baton_source::image::ImageChoice;
 use baton_source::upload::cache::Cache;
 use baton_source::{Source, definition, member};
 
@@ -54,19 +61,10 @@ pub async fn await_group(caller: &Caller, wanted: Option<&GroupName>) {
     let _ = tokio::time::timeout(JOINED_WITHIN, appears).await;
 }
 
-/// Machine on which a person has typed the command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Typed {
-    /// This one, so paths are its own.
-    Here,
-    /// A laptop, which has sent this upload if the command names files.
-    OnLaptop(Option<ChunkHash>),
-}
-
-/// Release that a person wants a group to run.
-#[derive(Clone, Debug)]
+/// Options of a deployment.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Request {
-    /// Directory, release file, repository, or version that was seeded before.
+    /// Name of the [`Input`] in messages.
     pub what: String,
     /// Group to deploy to.
     pub group: GroupName,
@@ -74,12 +72,8 @@ pub struct Request {
     pub service: Option<ServiceName>,
     /// Version of a new release.
     pub version: Option<Version>,
-    /// Asset of the repository's release, instead of its files.
-    pub asset: AssetChoice,
-    /// Image, instead of the files of the directory.
-    pub image: ImageChoice,
-    /// Whether the `[build]` of a directory runs first, as that of a repository always does.
-    pub builds: bool,
+    /// Kind of the rollout.
+    pub direction: Direction,
     /// Whether the build takes nothing from earlier ones.
     pub is_clean: bool,
     /// Whether the error guard leaves this rollout alone.
@@ -90,134 +84,86 @@ pub struct Request {
     pub queue: Option<Duration>,
     /// Rollout that must still be the group's last one when the order is given.
     pub after: Option<RolloutId>,
-    /// Machine that has the files.
-    pub typed: Typed,
 }
 
 impl Request {
     /// Returns the request for a deployment without options.
     pub fn of(what: String, group: GroupName) -> Self {
-        let (service, version, asset, image) = Default::default();
         Self {
             what,
             group,
-            service,
-            version,
-            asset,
-            image,
-            builds: false,
+            service: None,
+            version: None,
+            direction: Direction::Forward,
             is_clean: false,
             no_error_guard: false,
             allow_downtime: false,
             queue: None,
             after: None,
-            typed: Typed::Here,
-        }
-    }
-
-    /// Returns whether a new release is to be made, rather than one deployed that the mesh has.
-    pub(crate) fn has_files(&self) -> bool {
-        match self.typed {
-            Typed::Here => names_files(&self.what, &self.asset, &self.image),
-            Typed::OnLaptop(upload) => upload.is_some(),
         }
     }
 
     fn wanted(&self) -> Wanted<'_> {
         let (service, version) = (self.service.as_ref(), self.version.as_ref());
-        Wanted { group: &self.group, service, version, is_clean: self.is_clean }
-    }
-
-    /// Returns the files that a laptop has sent, and checked before.
-    fn uploaded(&self) -> Result<Option<Source>, Failed> {
-        let Typed::OnLaptop(Some(upload)) = self.typed else { return Ok(None) };
-        Cache::here()?.assemble(upload).map(Some)
-    }
-
-    /// Returns the files from which the release is made, or built.
-    fn with_build(&self, caller: &Caller, source: Source) -> Result<Source, Failed> {
-        source.with_build(caller, self.builds, &self.asset)
+        Wanted { group: &self.group, service, version, is_clean: self.is_clean, key: None }
     }
 }
 
-/// Makes the release if necessary, and starts its rollout. The source may be a repository that was parsed before.
-pub async fn begin(
-    caller: &Caller,
-    request: &Request,
-    repository: Option<&Repository>,
-    direction: Direction,
-) -> Result<Accepted, Failed> {
-    let group = &request.group;
-    let turn = repetition::Turn::take(caller, request).await?;
-    let known = match &turn {
-        Some(_) if request.is_clean => None,
-        Some(turn) => turn.earlier_release(caller).await?,
-        None => (!request.has_files()).then(|| request.what.clone()),
+/// Makes the release if necessary, and starts its rollout.
+pub async fn begin(caller: &Caller, input: &Input, request: &Request) -> Result<Accepted, Failed> {
+    let preflight = Preflight::of(caller, request).await?;
+    let (source, upload) = match input {
+        Input::Release(name) => return roll_out(caller, request, &Chosen::named(name)).await,
+        Input::Files(files) => (checked(caller, files, request).await?, None),
+        Input::Upload(upload) => (
+            caller.step("unpacking the upload", || Cache::here()?.assemble(*upload))?,
+            Some(*upload),
+        ),
     };
-    // Packing can take long, so first refuse what would be refused for any release.
-    let plan = plan::for_request(caller, request, None).await?;
-    let under_way = match direction {
-        Direction::Once => None, // a follower tries no release twice
-        _ => repetition::version_under_way(caller, request, &plan).await,
-    };
-    let check = || {
-        plan::check_plan(&plan, request)?;
-        changes::obstacle(&caller.data_dir, group, &request.what)
-            .map_or(Ok(()), |why| Err(Failed::refused(why)))
-    };
-    if under_way.is_none() {
-        check()?;
-    }
-    let release = match known {
-        Some(release) => release,
+    let release = match caller.client.remote() {
+        Some(server) if member::may_build(&source) => {
+            return job::from_outside(caller, server.signer(), request, source).await;
+        }
+        Some(server) => remote::release(caller, server, request, &source, &preflight).await?,
         None => {
-            let source =
-                complete(caller, request, source(caller, request, repository).await?).await?;
-            let repeated = match &under_way {
-                Some(version) => repetition::release_of(caller, request, &source, version).await,
-                None => None,
-            };
-            match repeated {
-                Some(release) => release,
-                None => {
-                    under_way.map_or(Ok(()), |_| check())?;
-                    seed(caller, request, source).await?
-                }
+            let source = complete(caller, request, source).await?;
+            if definition::needs_build(&source)? {
+                return job::on_this_server(caller, request, source, upload).await;
             }
+            Chosen::named(
+                &release::make(caller, request, source, Maker::Command(upload, preflight)).await?,
+            )
         }
     };
-    turn.map_or(Ok(()), |turn| turn.end(&release))?;
-    queue::in_turn(caller, request, || order(caller, request, release.clone(), direction)).await
+    roll_out(caller, request, &release).await
 }
 
-async fn source(
+/// Returns the files from which the release is made, or built.
+async fn checked(caller: &Caller, files: &Files, request: &Request) -> Result<Source, Failed> {
+    let version = request.version.as_ref();
+    let source = if caller.client.remote().is_some() {
+        files.for_upload(caller, version).await?
+    } else {
+        let source = files.fetch(caller, Some(&request.group)).await?;
+        source.check(caller, version)?;
+        source.with_build(caller, files.builds, &files.asset)?
+    };
+    definition::take_from_project(caller, &source.path).map(|()| source)
+}
+
+/// Starts the rollout of a release, once it has its turn.
+async fn roll_out(
     caller: &Caller,
     request: &Request,
-    repository: Option<&Repository>,
-) -> Result<Source, Failed> {
-    if let Some(source) = caller.step("unpacking the upload", || request.uploaded())? {
-        return Ok(source);
-    }
-    let source = match repository {
-        Some(repository) => Source::fetch(caller, repository, &request.asset)?,
-        None => Source::find(caller, &request.what, &request.asset)?,
-    };
-    let source = source.with_image(caller, &request.image, Some(&request.group)).await?;
-    source.check(caller, request.version.as_ref())?;
-    let source = request.with_build(caller, source)?;
-    definition::take_from_project(caller, &source.path)?;
-    Ok(source)
+    release: &Chosen,
+) -> Result<Accepted, Failed> {
+    queue::in_turn(caller, request, || order(caller, request, release)).await
 }
 
 /// Prints the plan for a release of the mesh, and starts its rollout.
-async fn order(
-    caller: &Caller,
-    request: &Request,
-    release: String,
-    direction: Direction,
-) -> Result<Accepted, Failed> {
-    let group = &request.group;
-    let mut plan = plan::for_request(caller, request, Some(&release)).await?;
+async fn order(caller: &Caller, request: &Request, release: &Chosen) -> Result<Accepted, Failed> {
+    let (group, direction) = (&request.group, request.direction);
+    let mut plan = plan::for_request(caller, request, Some(&release.id)).await?;
     let repeated =
         repetition::rollout_of(caller, &plan).await.filter(|_| direction != Direction::Once);
     repetition::check_retry(repeated.as_ref(), &plan)?;
@@ -230,14 +176,14 @@ async fn order(
     }
     let order = DeployRequest {
         group: group.clone(),
-        release,
+        release: release.id.clone(),
         direction,
         after: request.after.map(|id| id.to_string()),
         no_error_guard: request.no_error_guard,
         allow_downtime: request.allow_downtime,
         person: person(),
     };
-    let accepted = caller.client.deploy(&order).await?;
+    let accepted = orders::deploy(&caller.client, order, release).await?;
     repetition::tell(caller, repeated, &accepted).await;
     Ok(accepted)
 }
@@ -262,41 +208,6 @@ async fn complete(
     Ok(source)
 }
 
-/// Makes a release of a source, and builds it first if necessary. Returns the id of the release.
-async fn seed(caller: &Caller, request: &Request, mut source: Source) -> Result<String, Failed> {
-    let files = match build::run(caller, &source, request.wanted()).await? {
-        Built::Files(files) => files,
-        Built::Release(id) => return Ok(id),
-    };
-    source.path.clone_from(&files.path);
-    omissions::tell(caller, &request.group, &source.path, false);
-    let (version, record) = (files.version.clone(), files.record.clone());
-    let seeded =
-        seeding::seed_built(caller, &source, request.service.clone(), version, record).await?;
-    caller.tell(|| seeding::in_words(&seeded));
-    files.keep_installed(caller);
-    match seeded.obstacle {
-        Some(why) => Err(Failed {
-            message: format!(
-                "the release is packed, but the rollout did not start: {why}; run the same command again"
-            ),
-            exit: Exit::NoQuorum,
-        }),
-        // Another service may have a release of the same version.
-        None => Ok(seeded.release),
-    }
-}
-
-/// Returns whether the arguments of a command name files, an image or a repository rather than a version. Versions have no slash.
-pub fn names_files(what: &str, asset: &AssetChoice, image: &ImageChoice) -> bool {
-    asset.asset.is_some()
-        || image.image.is_some()
-        || what.contains('/')
-        || what == "."
-        || what == ".."
-        || Path::new(what).exists()
-}
-
 /// Starts a rollout of `release` on a group.
 pub async fn start(
     caller: &Caller,
@@ -305,6 +216,7 @@ pub async fn start(
     direction: Direction,
     allow_downtime: bool,
 ) -> Result<Accepted, Failed> {
+    let chosen = Chosen::named(&release);
     let request = DeployRequest {
         allow_downtime,
         group,
@@ -314,7 +226,7 @@ pub async fn start(
         no_error_guard: false,
         person: person(),
     };
-    caller.client.deploy(&request).await
+    orders::deploy(&caller.client, request, &chosen).await
 }
 
 /// Restarts the services of a group, or only that on one server.

@@ -2,7 +2,8 @@
 
 use baton_protocol::id::{GateName, GroupName, Version};
 
-use super::{Request, omissions};
+use super::input::Input;
+use super::{Request, job, omissions, remote};
 use baton_api::caller::Caller;
 use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed};
@@ -10,10 +11,11 @@ use baton_api::request::PlanRequest;
 use baton_api::view::{Plan, ReleaseView};
 use baton_files::runnable::SERVICE_FILE;
 use baton_service::adopted::changes;
+use baton_source::upload::cache::Cache;
 use baton_source::{Source, contents, definition, member};
 
 /// Returns what a deployment would do. This fetches a repository, an asset or an image as the deployment would, and builds nothing.
-pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed> {
+pub async fn preview(caller: &Caller, input: &Input, request: &Request) -> Result<Plan, Failed> {
     let Request { what, group, service, version, .. } = request;
     let mut question = PlanRequest {
         group: group.clone(),
@@ -24,29 +26,41 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
     };
     let (mut version, mut contents) = (version.clone(), Ok(Vec::new()));
     // A checkout vanishes with this value, and the daemon is still to read it.
-    let mut source = match request.uploaded()? {
-        None if request.has_files() => {
-            let source = Source::find(caller, what, &request.asset)?
-                .with_image(caller, &request.image, Some(group))
-                .await?;
-            let source = request.with_build(caller, source)?;
+    let mut source = match input {
+        Input::Release(name) => {
+            question.release = Some(name.clone());
+            None
+        }
+        Input::Upload(upload) => Some(Cache::here()?.assemble(*upload)?),
+        Input::Files(files) => {
+            let source = files.fetch(caller, Some(group)).await?.with_build(
+                caller,
+                files.builds,
+                &files.asset,
+            )?;
             if source.path.is_dir() && !source.is_commit {
                 contents = contents::check(&source.path);
             }
             Some(source)
         }
-        uploaded => uploaded,
     };
+    let remote = caller.client.remote();
     if let Some(source) = &mut source {
-        member::choose(caller, source, group, service.as_ref()).await?;
-    }
-    match &source {
-        None => question.release = Some(what.clone()),
-        Some(source) => {
-            version = version.or_else(|| source.version.clone());
-            omissions::tell(caller, group, &source.path, source.is_commit);
-            question.directory =
-                is_complete(caller, request, source).await?.then(|| source.path.clone());
+        if remote.is_none() {
+            member::choose(caller, source, group, service.as_ref()).await?;
+        }
+        version = version.or_else(|| source.version.clone());
+        omissions::tell(caller, group, &source.path, source.is_commit);
+        match remote {
+            Some(_) if member::may_build(source) => {
+                let builder = job::find_builder(caller, group).await?.name;
+                caller.tell(|| format!("baton deploy first builds {what} on {builder}; this plan does not know the result"));
+            }
+            Some(server) => remote::check(caller, server, request, source)?,
+            None => {
+                question.directory =
+                    is_complete(caller, request, source).await?.then(|| source.path.clone())
+            }
         }
     }
     let spec = source.as_ref().and_then(|it| definition::spec_of(&it.path));
@@ -60,7 +74,7 @@ pub async fn preview(caller: &Caller, request: &Request) -> Result<Plan, Failed>
         Ok(warnings) => plan.warnings.extend(warnings),
         Err(failed) => plan.blocked = plan.blocked.or(Some(failed.message)),
     }
-    if let Some(version) = &version {
+    if let Some(version) = version.as_ref().filter(|_| remote.is_none()) {
         plan.warnings.extend(taken(&caller.client, version).await?);
     }
     Ok(plan)

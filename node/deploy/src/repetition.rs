@@ -1,14 +1,15 @@
 //! Deployment that is repeated, as after a lost connection. The first command may have ended at any point, or may still run
-//! because its server has not noticed the loss. The second one waits for its build and takes its release. The log then decides whether
+//! because its server has not noticed the loss. The second one watches the same [job](crate::job), or takes its release. The log then decides whether
 //! the second order follows the rollout or tries it again: see [`baton_protocol::fleet::repetition`].
 
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::Version;
+use baton_protocol::fleet::command::Direction;
+use baton_protocol::id::{ChunkHash, Version};
 
-use super::{Request, Typed, seeding};
+use super::{Request, plan, seeding};
 use crate::build;
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
@@ -17,6 +18,7 @@ use baton_api::view::{Plan, RolloutView};
 use baton_files::access::Access;
 use baton_files::file::replace_private;
 use baton_host::store::ReleaseFile;
+use baton_service::adopted::changes;
 use baton_source::upload::cache::Cache;
 use baton_source::{Source, definition};
 
@@ -25,22 +27,23 @@ const WAITS_FOR: Duration = Duration::from_secs(3600);
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Right to make a release of an upload for a group. One command on a server has it at a time.
+/// Right to build for a group, or to make a release of an upload. One process on a server has it at a time.
 pub(super) struct Turn {
     _lock: File,
     /// File with the `wish` of the group's last upload, and the id of its release.
     note: PathBuf,
     /// Text that is the same for commands that ask for the same release, while builds get the same variables.
-    wish: String,
+    wish: Option<String>,
 }
 
 impl Turn {
-    /// Waits for the turn. Returns `None` for a request without an upload.
-    pub(super) async fn take(caller: &Caller, request: &Request) -> Result<Option<Self>, Failed> {
-        let Request { typed: Typed::OnLaptop(Some(upload)), group, service, version, .. } = request
-        else {
-            return Ok(None);
-        };
+    /// Waits for the turn.
+    pub(super) async fn take(
+        caller: &Caller,
+        request: &Request,
+        upload: Option<ChunkHash>,
+    ) -> Result<Self, Failed> {
+        let Request { group, service, version, .. } = request;
         let (directory, begun) = (Cache::here()?.directory, Instant::now());
         let lock =
             Access::Private.file(directory.join(format!("{group}.lock"))).map_err(Failed::error)?;
@@ -62,18 +65,21 @@ impl Turn {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         let variables = caller.client.builds(&group).await?.variables;
-        let wish = serde_json::to_string(&(upload.to_string(), service, version, variables))
-            .map_err(Failed::error)?;
-        Ok(Some(Self { _lock: lock, note: directory.join(format!("{group}.last")), wish }))
+        let wish = upload.map(|upload| {
+            serde_json::to_string(&(upload.to_string(), service, version, variables))
+        });
+        let wish = wish.transpose().map_err(Failed::error)?;
+        Ok(Self { _lock: lock, note: directory.join(format!("{group}.last")), wish })
     }
 
     /// Returns the release that an earlier command has made of the same files, unless its service has a newer one.
     pub(super) async fn earlier_release(&self, caller: &Caller) -> Result<Option<String>, Failed> {
+        let Some(wish) = &self.wish else { return Ok(None) };
         let (note, all) =
             (fs::read_to_string(&self.note).unwrap_or_default(), caller.client.releases().await?);
-        let found = all.iter().find(|it| {
-            it.registered && it.staged_here && note.strip_prefix(&self.wish) == Some(&it.id)
-        });
+        let found = all
+            .iter()
+            .find(|it| it.registered && it.staged_here && note.strip_prefix(wish) == Some(&it.id));
         let Some(release) = found.filter(|found| {
             all.iter().all(|it| it.service != found.service || it.sequence <= found.sequence)
         }) else {
@@ -85,8 +91,53 @@ impl Turn {
 
     /// Records the release of the upload, and lets the next command go on.
     pub(super) fn end(self, release: &str) -> Result<(), Failed> {
-        replace_private(&self.note, &format!("{}{release}", self.wish))
+        let Some(wish) = &self.wish else { return Ok(()) };
+        replace_private(&self.note, &format!("{wish}{release}"))
             .map_err(|error| Failed::error(format!("{}: {error}", self.note.display())))
+    }
+}
+
+/// Check before the long steps, which refuses what would be refused for any release.
+pub(crate) struct Preflight {
+    pub(crate) plan: Plan,
+    /// Version of a rollout that the request may repeat. Then the check waits until the files are known.
+    pub(crate) under_way: Option<Version>,
+}
+
+impl Preflight {
+    pub(crate) async fn of(caller: &Caller, request: &Request) -> Result<Self, Failed> {
+        let plan = plan::for_request(caller, request, None).await?;
+        let under_way = match request.direction {
+            Direction::Once => None, // a follower tries no release twice
+            _ => version_under_way(caller, request, &plan).await,
+        };
+        let preflight = Self { plan, under_way };
+        if preflight.under_way.is_none() {
+            preflight.check(caller, request)?;
+        }
+        Ok(preflight)
+    }
+
+    fn check(&self, caller: &Caller, request: &Request) -> Result<(), Failed> {
+        plan::check_plan(&self.plan, request)?;
+        let obstacle = changes::obstacle(&caller.data_dir, &request.group, &request.what);
+        obstacle
+            .filter(|_| caller.client.remote().is_none())
+            .map_or(Ok(()), |why| Err(Failed::refused(why)))
+    }
+
+    /// Returns the id of the release under way, if it was made of this source. Otherwise completes the check.
+    pub(crate) async fn repeated_release(
+        &self,
+        caller: &Caller,
+        request: &Request,
+        source: &Source,
+    ) -> Result<Option<String>, Failed> {
+        let Some(version) = &self.under_way else { return Ok(None) };
+        match release_of(caller, request, source, version).await {
+            None => self.check(caller, request).map(|()| None),
+            release => Ok(release),
+        }
     }
 }
 
@@ -96,11 +147,7 @@ async fn in_the_way(caller: &Caller, plan: &Plan) -> Option<RolloutView> {
 }
 
 /// Returns the version of the rollout that is in the way of a plan, unless the request cannot mean that release.
-pub(super) async fn version_under_way(
-    caller: &Caller,
-    request: &Request,
-    plan: &Plan,
-) -> Option<Version> {
+async fn version_under_way(caller: &Caller, request: &Request, plan: &Plan) -> Option<Version> {
     let version = in_the_way(caller, plan).await?.version;
     // A further build of a version has a suffix.
     let may_be_meant =
@@ -109,7 +156,7 @@ pub(super) async fn version_under_way(
 }
 
 /// Returns the id of the release with this version, if it was made of the same source. Builds nothing.
-pub(super) async fn release_of(
+async fn release_of(
     caller: &Caller,
     request: &Request,
     source: &Source,

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use baton_protocol::artifact::build::BuildRecord;
 use baton_protocol::id::{ServiceName, Version};
 
 use baton_api::caller::{Caller, Patience};
@@ -24,22 +23,16 @@ pub async fn seed(
     service: Option<ServiceName>,
     version: Option<Version>,
 ) -> Result<SeededView, Failed> {
-    seed_built(caller, source, service, version, None).await
-}
-
-/// Like [`seed`], with the record of the build that has made the files.
-pub(super) async fn seed_built(
-    caller: &Caller,
-    source: &Source,
-    service: Option<ServiceName>,
-    version: Option<Version>,
-    build: Option<BuildRecord>,
-) -> Result<SeededView, Failed> {
     let (path, origin) = (source.path.clone(), source.origin.clone());
     let version = version.or_else(|| source.version.clone());
-    let request = SeedRequest { source: path, service, version, origin, build };
+    run(caller, &SeedRequest { source: path, service, version, origin, build: None, job: None })
+        .await
+}
+
+/// Like [`seed`], for any request.
+pub(super) async fn run(caller: &Caller, request: &SeedRequest) -> Result<SeededView, Failed> {
     let client = &caller.client;
-    let mut seeding = pin!(client.seed(&request));
+    let mut seeding = pin!(client.seed(request));
     let (meter, mut is_told) = (caller.console.meter(), false);
     let mut patience = Patience::new(Instant::now());
     loop {
@@ -47,7 +40,7 @@ pub(super) async fn seed_built(
             seeded = &mut seeding => return seeded,
             () = tokio::time::sleep(LOOK_EVERY) => {
                 let seeds = client.seeds().await.unwrap_or_default();
-                let here = seeds.iter().find(|it| Path::new(&it.source) == source.path);
+                let here = seeds.iter().find(|it| Path::new(&it.source) == request.source);
                 let Some(seed) = here else { continue };
                 let size = bytes(seed.bytes);
                 if let Some(meter) = &meter {

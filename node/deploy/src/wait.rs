@@ -44,7 +44,7 @@ pub async fn wait_silently(
     follow(caller, Box::new(Silent), group, id, timeout).await
 }
 
-struct Silent;
+pub(crate) struct Silent;
 
 impl RolloutReport for Silent {
     fn update(&mut self, _: &RolloutView) {}

@@ -1,12 +1,13 @@
 //! A Linux machine with baton on it: its configuration, its keys, its store of releases, and what its kernel tells.
 //!
 //! * [`config`]: `node.toml`; [`keys`]: the node's files of keys; [`store`]: the releases on its disk; [`daemon`]: baton's own unit
-//! * [`follower_state`]: what `baton follow` tells the daemon
+//! * [`follower_state`]: what `baton follow` tells the daemon; [`build_job`]: deployments with a build, which outlast their command
 //! * [`site`]: the files of nginx and PHP-FPM for a group; [`nginx`]: that program and its configuration; [`anchor`]: the way through directories that other users can change
 //! * [`connection`]: TCP and TLS with a key; [`quota`]: bounds on connections; [`clock`]: time since the boot; [`kernel`]: calls that macOS lacks
 //! * [`user`], [`processes`], [`mounts`], [`tcp_table`], [`program`], [`shutdown`], [`older_systemd`]: facts of the machine; [`memory`]: what an idle daemon gives back
 
 pub mod anchor;
+pub mod build_job;
 pub mod clock;
 pub mod config;
 pub mod connection;

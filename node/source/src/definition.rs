@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::baton_toml::service::{self, ServiceFile, ServiceSpec};
-use baton_protocol::id::GroupName;
+use baton_protocol::id::{GroupName, ServiceName};
 
 use super::Source;
 use baton_api::caller::Caller;
@@ -88,6 +88,13 @@ pub fn present_project_builds() -> Result<bool, Failed> {
         .map_err(|error| Failed::refused(format!("{SERVICE_FILE}: {error}")))?
         .build
         .is_some())
+}
+
+/// Returns the service that the `baton.toml` of a directory names, or that of the project whose output it is.
+pub fn service_of(directory: &Path) -> Option<ServiceName> {
+    let directory = directory.canonicalize().ok()?;
+    let own = read_service_file(&directory).ok()?;
+    service::parse(&own.or_else(|| of_project(&directory).map(|(_, text)| text))?).ok()?.service
 }
 
 /// Returns whether a deployment would copy the `baton.toml` of its project into a directory, and says so. A plan writes nothing.

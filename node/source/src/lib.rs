@@ -56,13 +56,17 @@ impl Source {
         Ok(Self { path, origin, version: None, is_commit: false, _checkout: None })
     }
 
-    /// Finds a directory or a file. Fetches a commit or an asset if `what` names a repository.
-    pub fn find(caller: &Caller, what: &str, asset: &AssetChoice) -> Result<Self, Failed> {
-        let Some(repository) = Repository::parse(what) else {
-            asset.refuse_for(what)?;
-            return Self::here(what);
-        };
-        Self::fetch(caller, &asset.authorize(repository)?, asset)
+    /// Takes over the files that another process has prepared for a build, so that they outlast it.
+    pub fn take_over(
+        files: &Path,
+        origin: Option<Origin>,
+        version: Option<Version>,
+    ) -> Result<Self, Failed> {
+        let checkout = temporary_directory()?;
+        let path = checkout.path().join("files");
+        std::fs::rename(files, &path)
+            .map_err(|error| Failed::error(format!("{}: {error}", files.display())))?;
+        Ok(Self { path, origin, version, is_commit: true, _checkout: Some(checkout) })
     }
 
     /// Returns the files for an image instead, if one is named or lies in the directory. Its `baton.toml` is that of this source, or else that of the

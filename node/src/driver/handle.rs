@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::contact::Contact;
 use super::packing::Packing;
 use crate::gates::{self, Subject};
+use baton_host::build_job::Job;
 use baton_host::config::{GateConfig, UnitConfig};
 use baton_host::shutdown;
 use baton_host::store::{PackProgress, Store};
@@ -58,6 +59,8 @@ pub struct Seed {
     pub origin: Option<Origin>,
     /// Inputs of the build that has made the directory, if any.
     pub build: Option<BuildRecord>,
+    /// Job whose key signs the release, instead of the key of this server.
+    pub job: Option<Job>,
 }
 
 /// Release that was seeded.
@@ -89,6 +92,9 @@ pub enum SeedError {
     /// This host has no key to sign releases.
     #[error("{}", baton_host::keys::NOT_A_PUBLISHER)]
     NotAPublisher,
+    /// The command of a job is gone.
+    #[error("the command was not there to sign the release")]
+    Unsigned,
     /// The node is shutting down.
     #[error("the node is shutting down")]
     Ending,

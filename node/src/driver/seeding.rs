@@ -22,6 +22,7 @@ use super::storage::{contents, contents_of};
 use baton_api::wall_clock::date_version;
 use baton_files::error::{SourceError, StoreError};
 use baton_files::runnable::check_runnable;
+use baton_host::build_job::Job;
 use baton_host::clock;
 use baton_host::config::UnitConfig;
 use baton_host::store::{Outlet, PackProgress, PackRequest, Packed, ReleaseFile, Store};
@@ -206,18 +207,7 @@ impl SeedContext {
         Err(SeedError::Source(format!("the baton.toml of the release uses newer keys: {refusal}")))
     }
 
-    /// Makes a signed release of a directory.
-    fn pack(
-        &self,
-        seed: &Seed,
-        note: &(dyn Fn(PackProgress) + Sync),
-        tell: &(dyn Fn(StoreEvent) + Sync),
-    ) -> Result<Seeded, SeedError> {
-        let publisher = self.publisher.as_ref().ok_or(SeedError::NotAPublisher)?;
-        let named = check_runnable(&seed.source, self.has_adopted_unit())?;
-        if let Some(service) = seed.service.as_ref().or(named.as_ref()) {
-            release::check(self.credentials.newest(publisher.credential()), service)?;
-        }
+    fn request(&self, seed: &Seed) -> PackRequest {
         // The directory of a service also holds files that belong to the server, such as uploads.
         let here = self.units.iter().filter(|unit| unit.directory == seed.source);
         let now = clock::wall();
@@ -225,7 +215,7 @@ impl SeedContext {
         let taken = headers.clone().map(|header| header.version);
         let headers = headers.filter(|header| !header.is_from_future(now));
         let highest = headers.map(|header| header.sequence).max();
-        let request = PackRequest {
+        PackRequest {
             source: seed.source.clone(),
             service: seed.service.clone(),
             version: seed.version.clone().unwrap_or_else(|| date_version(taken)),
@@ -236,7 +226,51 @@ impl SeedContext {
             build: seed.build.clone().filter(|_| self.level >= Level::FIFTH),
             except: here.flat_map(|unit| unit.persist.clone()).collect(),
             known: self.known.clone(),
+        }
+    }
+
+    /// Makes a release that the key of a job signs. Nothing is offered before that.
+    fn pack_for_job(
+        &self,
+        seed: &Seed,
+        job: Job,
+        note: &(dyn Fn(PackProgress) + Sync),
+    ) -> Result<Seeded, SeedError> {
+        check_runnable(&seed.source, self.has_adopted_unit())?;
+        let packed = self.store.pack(&self.request(seed), note)?;
+        let verify = |signed: &SignedHeader| release::verify(signed, self.mesh, &self.credentials);
+        let sign = || {
+            self.check_level(&packed.signed)?;
+            if !packed.signed.signatures.is_empty() {
+                return Ok(verify(&packed.signed).map(|_| packed.signed.clone())?);
+            }
+            let signed = job.await_signature(&packed.signed).ok_or(SeedError::Unsigned)?;
+            verify(&signed)?;
+            Ok(self.store.set_signatures(packed.id, signed.signatures)?)
         };
+        let signed: Result<_, SeedError> = sign();
+        if signed.is_err() {
+            self.store.remove_unsigned(packed.id)?;
+        }
+        Ok(Seeded { header: signed?, known: packed.was_staged })
+    }
+
+    /// Makes a signed release of a directory.
+    fn pack(
+        &self,
+        seed: &Seed,
+        note: &(dyn Fn(PackProgress) + Sync),
+        tell: &(dyn Fn(StoreEvent) + Sync),
+    ) -> Result<Seeded, SeedError> {
+        if let Some(job) = seed.job {
+            return self.pack_for_job(seed, job, note);
+        }
+        let publisher = self.publisher.as_ref().ok_or(SeedError::NotAPublisher)?;
+        let named = check_runnable(&seed.source, self.has_adopted_unit())?;
+        if let Some(service) = seed.service.as_ref().or(named.as_ref()) {
+            release::check(self.credentials.newest(publisher.credential()), service)?;
+        }
+        let request = self.request(seed);
         let is_signed =
             |it: &Packed| release::verify(&it.signed, self.mesh, &self.credentials).is_ok();
         let offered = Cell::new(None);
@@ -368,6 +402,7 @@ mod tests {
             version: None,
             origin: None,
             build: None,
+            job: None,
         };
         let refused = context.pack(&seed, &|_| {}, &drop).unwrap_err().to_string();
         assert!(refused.contains("no baton.toml that says how to run the service"), "{refused}");

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use baton_protocol::fleet::build_call::BuildRefusal;
 use baton_protocol::fleet::settings::BuildVariables;
 use baton_protocol::id::{GroupName, NodeId};
 use baton_protocol::node::Node;
@@ -48,16 +49,12 @@ pub(crate) async fn inputs(
     let known = node.look(move |this, _| {
         let fleet = this.fleet();
         let builder = fleet.builder_of(&name)?;
-        let other = (builder != this.id()).then(|| fleet.called(builder));
         let servers = Vec::from_iter(fleet.groups().get(&name)?.members.keys().copied());
-        Some((other, servers, this.build_variables(&name)))
+        Some((builder != this.id(), servers, this.build_variables(&name)))
     });
-    let Some((other, servers, own)) = known.await.flatten() else { return Ok(None) };
-    if let Some(builder) = other {
-        return Err(Problem::refused(format!(
-            "{builder} builds for {group}: run this command there, or on a laptop. To build on the group's own servers again: baton \
-             group create {group} --builder none"
-        )));
+    let Some((is_other, servers, own)) = known.await.flatten() else { return Ok(None) };
+    if is_other {
+        return Err(Problem::refused(BuildRefusal::OtherServer(group.clone())));
     }
     // A server may not have the last change yet, or not its key.
     let is_current = |Inputs { variables, .. }: &Inputs| {

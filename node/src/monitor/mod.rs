@@ -5,6 +5,7 @@
 //! * `queries`: questions between the monitors of two nodes; `fitness`: the one that a plan asks; `output`: that of `baton logs`;
 //!   `site`: what a user gets; `builder`: the inputs of a build; `needs`: what a server lacks
 
+pub(crate) mod build_jobs;
 pub(crate) mod builder;
 pub(crate) mod data;
 mod databases;
@@ -15,7 +16,7 @@ pub(crate) mod health;
 pub mod metrics;
 pub(crate) mod needs;
 pub(crate) mod notifications;
-mod output;
+pub(crate) mod output;
 pub(crate) mod overview;
 pub(crate) mod queries;
 pub mod rules;

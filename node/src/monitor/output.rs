@@ -9,8 +9,7 @@ use baton_protocol::node::Node;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-use super::Monitor;
-use crate::driver::QueryReply;
+use crate::driver::{NodeHandle, QueryReply};
 use baton_api::output::{OutputPage, OutputQuery};
 use baton_api::problem::{Problem, ProblemKind};
 use baton_host::clock;
@@ -70,40 +69,40 @@ impl Question {
     }
 }
 
-impl Monitor {
-    /// Asks a server, which may be this one, for a page.
-    pub(crate) async fn output_of(
-        &self,
-        server: NodeName,
-        group: GroupName,
-        query: OutputQuery,
-    ) -> Result<OutputPage, Problem> {
-        output::check(&query).map_err(Problem::refused)?;
-        let name = server.clone();
-        let asked = self.look(move |this, _| {
-            let (node, _) = this.fleet().members().iter().find(|(_, it)| it.name == name)?;
-            let pass =
-                this.config().operator.as_ref().map(|key| OutputPass::sign(key, this.id(), &group));
-            Some((*node, Question { output_of: group, query, pass }))
-        });
-        let (node, question) =
-            asked.await?.ok_or_else(|| Problem::unknown(format!("there is no server {server}")))?;
-        let question = serde_json::to_vec(&question).map_err(Problem::busy)?;
-        let answer = self.node.ask(node, question, ANSWERS_WITHIN).await;
-        let answer = answer.ok_or_else(|| Problem::busy(format!("{server} does not answer")))?;
-        match serde_json::from_slice(&answer) {
-            Ok(Answer::Page(page)) => Ok(page),
-            Ok(Answer::Forbidden(why)) => Err(Problem::new(
-                ProblemKind::Forbidden,
-                format!("{server} shows its lines only to a key that may manage the group: {why}"),
-            )),
-            Ok(Answer::Failed(why)) => Err(Problem::refused(format!("{server}: {why}"))),
-            Ok(Answer::Busy) => {
-                Err(Problem::busy(format!("{server} has {READS_MAX} readers at the moment")))
-            }
-            Err(_) => Err(Problem::refused(format!(
-                "{server} runs an older baton, which sends no lines through the mesh"
-            ))),
+/// Asks a server, which may be this one, for a page. Without the `pass` of a key from outside, this server's own key signs one.
+pub(crate) async fn page(
+    handle: &NodeHandle,
+    server: NodeName,
+    group: GroupName,
+    query: OutputQuery,
+    pass: Option<OutputPass>,
+) -> Result<OutputPage, Problem> {
+    output::check(&query).map_err(Problem::refused)?;
+    let name = server.clone();
+    let asked = handle.look(move |this, _| {
+        let (node, _) = this.fleet().members().iter().find(|(_, it)| it.name == name)?;
+        let own = || Some(OutputPass::sign(this.config().operator.as_ref()?, this.id(), &group));
+        let pass = pass.or_else(own);
+        Some((*node, Question { output_of: group, query, pass }))
+    });
+    let asked = asked.await.ok_or_else(|| Problem::busy("the node is shutting down"))?;
+    let (node, question) =
+        asked.ok_or_else(|| Problem::unknown(format!("there is no server {server}")))?;
+    let question = serde_json::to_vec(&question).map_err(Problem::busy)?;
+    let answer = handle.ask(node, question, ANSWERS_WITHIN).await;
+    let answer = answer.ok_or_else(|| Problem::busy(format!("{server} does not answer")))?;
+    match serde_json::from_slice(&answer) {
+        Ok(Answer::Page(page)) => Ok(page),
+        Ok(Answer::Forbidden(why)) => Err(Problem::new(
+            ProblemKind::Forbidden,
+            format!("{server} shows its lines only to a key that may manage the group: {why}"),
+        )),
+        Ok(Answer::Failed(why)) => Err(Problem::refused(format!("{server}: {why}"))),
+        Ok(Answer::Busy) => {
+            Err(Problem::busy(format!("{server} has {READS_MAX} readers at the moment")))
         }
+        Err(_) => Err(Problem::refused(format!(
+            "{server} runs an older baton, which sends no lines through the mesh"
+        ))),
     }
 }

@@ -10,7 +10,9 @@ use tokio::sync::Semaphore;
 
 use super::health::{self, SelfCheck};
 use super::notifications::Notifier;
-use super::{Monitor, builder, data, databases, deployers, fitness, needs, output, site, storage};
+use super::{
+    Monitor, build_jobs, builder, data, databases, deployers, fitness, needs, output, site, storage,
+};
 use crate::driver::{AnswerQuery, LEADER_ANSWERS_WITHIN, QueryReply};
 use baton_api::Question;
 use baton_api::health::{MeshHealth, NodeHealth};
@@ -35,7 +37,12 @@ pub(crate) fn answerer(config: Config, notifier: Notifier) -> AnswerQuery {
     let (config, looks) = (Arc::new(config), Arc::new(Semaphore::new(LOOKS_MAX)));
     let reads = Arc::new(Semaphore::new(output::READS_MAX));
     let checks = Arc::new(Semaphore::new(storage::CHECKS_MAX));
+    let build_calls = Arc::new(Semaphore::new(build_jobs::CALLS_MAX));
     Box::new(move |(from, question), node, now| {
+        if let Some(frame) = question.strip_prefix(build_jobs::QUESTION) {
+            let (config, answer) = (Arc::clone(&config), build_jobs::check(frame, node));
+            return on_thread(&build_calls, move || answer(&config));
+        }
         if let Ok(question) = serde_json::from_slice::<storage::Question>(question) {
             return question.answer(&config, &checks);
         }

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::State;
 
 use super::handlers::{
-    Monitored, Node, events, groups, look, members, monitoring, plans, releases, rollouts,
+    Monitored, Node, builds, events, groups, look, members, monitoring, plans, releases, rollouts,
     settings, transfers,
 };
 use super::openapi::Api;
@@ -98,7 +98,9 @@ pub(super) fn all() -> Api {
         .add(routes::logs(), groups::logs)
         .add(routes::output(), groups::output)
         .add(routes::environment(), groups::environment)
-        .add(routes::build_directory(), releases::build_directory)
+        .add(routes::build_directory(), builds::directory)
+        .add(routes::builder(), builds::find)
+        .add(routes::call_builder(), builds::call)
         .add(routes::make_link(), monitoring::make_link)
         .add(routes::try_notifications(), monitoring::try_notifications)
 }

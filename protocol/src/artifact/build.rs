@@ -43,6 +43,9 @@ pub struct EarlierBuild {
     pub sources: Option<ChunkHash>,
     /// Variables that a build for the group would not get as this one did, or for which nobody here can tell.
     pub other_values: BTreeSet<String>,
+    /// Whether the key that has signed it was revoked. Its files are then of no use, and its version stays taken.
+    #[serde(default)]
+    pub is_revoked: bool,
 }
 
 /// Build that a person asks for.
@@ -109,6 +112,7 @@ impl Wish<'_> {
 
     fn is_met_by(&self, earlier: &EarlierBuild) -> bool {
         !self.is_clean
+            && !earlier.is_revoked
             && earlier.other_values.is_empty()
             && earlier.sources.map_or_else(|| self.has_commit_of(earlier), |it| it == self.sources)
     }
@@ -139,6 +143,7 @@ mod tests {
             id: ReleaseId([0; 32]),
             service: "shop".parse().unwrap(),
             version: version.parse().unwrap(),
+            is_revoked: false,
             sequence: Sequence(version.len() as u64),
             origin: Some(origin("a")),
             sources: sources.map(|it| ChunkHash([it; 32])),

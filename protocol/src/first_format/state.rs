@@ -248,6 +248,8 @@ impl From<FirstRollout> for Rollout {
             tasks,
             skips_guard: false,
             only: None,
+            owner: None,
+            approved: false,
             catches_up: false,
             settings: None,
             resumed_at: Default::default(),

@@ -8,6 +8,7 @@ use crate::fleet::departure::Departure;
 use crate::fleet::event::Refusal;
 use crate::fleet::job::JobCommand;
 use crate::fleet::level::Rise;
+use crate::fleet::ownership::Steering;
 use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::roster::Member;
 use crate::fleet::settings::SettingsCommand;
@@ -27,6 +28,8 @@ pub enum Authority<'a> {
     Operator(Option<&'a GroupName>),
     /// Operator for the group of this rollout, or one who may only deploy releases of its service.
     Deployer(&'a NewRollout),
+    /// Operator for the group, or the key that has ordered the rollout.
+    Owner(Steering<'a>),
     /// Operator for this group who may also release its service, because a variable can run code.
     Releaser(&'a GroupName),
 }
@@ -84,10 +87,15 @@ impl Command {
             }
             Self::LimitRollback(order) => Authority::Operator(Some(&order.group)),
             Self::RaiseLevel(Rise { person: None, .. }) => Authority::Voter,
+            Self::Steer { group, rollout, stage, order, .. } => Authority::Owner(Steering {
+                group,
+                rollout: *rollout,
+                stage: *stage,
+                order: *order,
+            }),
             Self::SetGroup { group, .. }
             | Self::Restart { group, .. }
             | Self::RemoveGroup(GroupRemoval::Order { group, .. })
-            | Self::Steer { group, .. }
             | Self::Quarantine { group, .. }
             | Self::Balancers(BalancerCommand::Forget { group, .. })
             | Self::SettleTask { group, .. } => Authority::Operator(Some(group)),
@@ -157,6 +165,7 @@ impl Fleet {
             _ if mutant::active(Mutant::OrderByAnybody) => Ok(()),
             Authority::Operator(group) => self.check_operator(now, operator, group),
             Authority::Deployer(new) => self.check_deployer(now, operator, new),
+            Authority::Owner(steering) => self.check_owner(now, operator, steering),
             Authority::Releaser(group) => self.check_releaser(now, operator, group),
         }
     }
@@ -351,7 +360,7 @@ mod tests {
         let (root, _) = test_signer();
         let ci = |service: &str, group| {
             let services = Scope::Only([service.parse().unwrap()].into());
-            appoint(&root, Rights { services, deployments: only(group), groups: Scope::nothing() })
+            appoint(&root, Rights::deployer(services, only(group)))
         };
         let service = mesh.fleet.releases()[&mesh.new].header.service.to_string();
         let (group, release) = (mesh.group.clone(), mesh.new);

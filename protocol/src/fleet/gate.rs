@@ -62,7 +62,7 @@ impl Fleet {
 
     /// Returns the stage of a group's rollout, if gates decide about the next one.
     pub fn gated_stage(&self, group: &Group) -> Option<GatedStage> {
-        let rollout = group.active().filter(|it| it.may_start() && !it.promoted)?;
+        let rollout = group.active().filter(|it| it.may_start() && !it.promoted && !it.approved)?;
         let is_gated = !group.open_gates().is_empty() && self.is_stage_complete(group);
         is_gated.then_some(GatedStage {
             rollout: rollout.id,

@@ -26,6 +26,7 @@ mod advice;
 pub mod audit;
 pub mod authority;
 pub mod balancers;
+pub mod build_call;
 pub mod canary;
 pub mod cap;
 pub mod closed;
@@ -46,6 +47,7 @@ pub mod level;
 pub mod maintenance;
 mod order_history;
 pub mod output_pass;
+pub mod ownership;
 pub mod permit;
 pub mod permit_lifecycle;
 pub mod policy;
@@ -81,7 +83,7 @@ use crate::mutant::{self, Mutant};
 use crate::trust::credential::{KnownCredentials, SignedCredential};
 
 use audit::Audit;
-use command::Command;
+use command::{Command, Order};
 use event::{Event, Refusal};
 use group::Group;
 use join_token::KnownToken;
@@ -297,6 +299,11 @@ impl Fleet {
                 self.set_outdated(group, by, changed.as_deref())
             }
             Command::Decide(decision) => self.decide(index, verified.at, decision),
+            Command::Steer { group, rollout, stage, order: Order::Promote, .. }
+                if !self.is_by_operator(verified, group) =>
+            {
+                self.approve(group, (*rollout, *stage), verified.at)
+            }
             Command::Steer { group, rollout, stage, order, .. } => {
                 self.steer(group, (*rollout, *stage), order, verified.at)
             }

@@ -8,7 +8,7 @@ use crate::fleet::Fleet;
 use crate::fleet::event::Refusal;
 use crate::id::{GroupName, NodeId};
 use crate::time::UnixTime;
-use crate::trust::credential::{Credential, SignedCredential, Signer};
+use crate::trust::credential::{Credential, Permission, SignedCredential, Signer};
 use crate::trust::key::{self, SignaturePurpose};
 
 /// Statement of an operator that one server reads the output of one group. It is of no use to the servers to which it is shown.
@@ -30,7 +30,7 @@ impl Fleet {
     /// Checks that `reader`, whose connection has proved its key, may read the output of a group.
     ///
     /// # Errors
-    /// It has no pass of its own from a key that may give orders about the group now.
+    /// It has no pass of its own from a key that may give orders about the group, or read its logs, now.
     pub fn check_output_pass(
         &self,
         now: UnixTime,
@@ -39,7 +39,12 @@ impl Fleet {
         pass: Option<&OutputPass>,
     ) -> Result<(), Refusal> {
         let operator = pass.and_then(|pass| self.signer_of(pass, reader, group));
-        self.check_operator(now, operator.as_ref(), Some(group))
+        let may_read =
+            |key: &Credential| self.credentials.newest(key).rights.permits(Permission::Logs, group);
+        match self.check_operator(now, operator.as_ref(), Some(group)) {
+            Err(Refusal::OtherGroup { .. }) if operator.as_ref().is_some_and(may_read) => Ok(()),
+            result => result,
+        }
     }
 
     fn signer_of(

@@ -11,7 +11,7 @@ use crate::fleet::settings::SettingsStep;
 use crate::fleet::switch::SwitchStep;
 use crate::fleet::task::Task;
 use crate::fleet::way_back::RollbackLimits;
-use crate::id::{GroupName, LogIndex, NodeId, ReleaseId, RolloutId};
+use crate::id::{GroupName, KeyId, LogIndex, NodeId, ReleaseId, RolloutId};
 use crate::time::UnixTime;
 
 /// Words that follow "green" or "stage 2" in the reason of a pause for an approval. The lowest level has only this text.
@@ -83,6 +83,12 @@ pub struct Rollout {
     /// Only member that a restart is for.
     #[serde(with = "Field::<6>")]
     pub only: Option<NodeId>,
+    /// Key that has ordered the deployment.
+    #[serde(with = "Field::<6>")]
+    pub owner: Option<KeyId>,
+    /// Whether that key has given the approval for the next stage. Any pause takes it back.
+    #[serde(with = "Field::<6>")]
+    pub approved: bool,
 }
 
 /// State of a rollout.
@@ -161,9 +167,15 @@ impl Rollout {
         !self.phase.is_over() && !matches!(self.phase, RolloutPhase::Paused { .. })
     }
 
+    /// Returns whether the soak is over and the gates have passed, and only an approval is missing.
+    pub fn awaits_approval(&self) -> bool {
+        matches!(&self.phase, RolloutPhase::Paused { reason, ordered: false, back: None } if is_approval(reason))
+    }
+
     pub(super) fn pause(&mut self, reason: &str, ordered: bool) {
         let (reason, back) = (reason.to_owned(), self.back().cloned());
         self.phase = RolloutPhase::Paused { reason, back, ordered };
+        self.approved = false;
     }
 
     /// Returns the release that the members run at the end, if the rollout keeps its direction.

@@ -59,6 +59,8 @@ impl Fleet {
         // Stages try a new release on a few servers first. They must not slow down the way back from a bad one.
         let is_proven = group.stable.is_none() || group.completed.contains(&new.release);
         let last_stage = group.policy.stages.len().saturating_sub(1);
+        let has_owner =
+            self.level >= Level::SIXTH && matches!(verified.command, Command::CreateRollout(_));
         let mut rollout = Rollout {
             id,
             group: new.group.clone(),
@@ -85,6 +87,8 @@ impl Fleet {
             catches_up: false,
             settings: None,
             only: None,
+            owner: verified.operator.as_ref().filter(|_| has_owner).map(|operator| operator.key),
+            approved: false,
         };
         rollout.pause_for_task(None);
         // A restart must not undo the choice of another service whose first release is still to come.
@@ -407,6 +411,7 @@ impl Fleet {
         if !self.pause_in_freeze(name, now)? {
             let rollout = self.active_mut(name)?;
             (rollout.stage, rollout.promoted) = ((rollout.stage + 1).min(last), false);
+            rollout.approved = false;
         }
         Ok(())
     }

@@ -168,6 +168,7 @@ impl Fleet {
         let has_watch = self.level >= Level::FOURTH;
         let rollout = self.active_mut(name)?;
         rollout.switch = Some(SwitchStep::Overlapping);
+        rollout.approved = false;
         rollout.promoted &= !has_watch; // the approval of the switch must not end the watch after it
         for (node, member) in self.group_mut(name)?.members_mut() {
             member.prepared = servers.contains(node);

@@ -1,6 +1,7 @@
 //! A replicated state for tests, to which they apply one command after the other.
 
 mod forms;
+mod ownership;
 mod refusals;
 mod second_tries;
 

@@ -128,6 +128,12 @@ impl Target {
         next.is_some_and(|next| !earlier.iter().any(|it| is_done(it) && it.version == next.version))
     }
 
+    /// Describes why the group does not run the target, if a person has stopped or replaced it.
+    pub fn withheld(&self, group: &GroupName, past: &[PastRollout]) -> Option<String> {
+        let report = self.result(group, past).filter(|report| report.verdict == Verdict::Error)?;
+        Some(format!("{self} is not deployed again: {}", report.why))
+    }
+
     /// Returns the result of the target; `None` if it was not deployed yet. `past` has the last rollouts, the latest first.
     pub(super) fn result(&self, group: &GroupName, past: &[PastRollout]) -> Option<Report> {
         let rollout = past.iter().find(|it| it.is_of(self))?;

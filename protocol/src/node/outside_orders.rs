@@ -1,13 +1,14 @@
-//! Orders to deploy that come from outside the mesh, for example from a CI system. This node drafts the order, the operator's key
+//! Orders that come from outside the mesh, for example from a CI system. This node drafts the order, the operator's key
 //! signs it elsewhere, and this node gives it. So the key never comes here.
 
 use crate::codec;
-use crate::fleet::command::{Command, Direction, NewRollout};
+use crate::fleet::authority::Authority;
+use crate::fleet::command::{Command, Direction, NewRollout, Order};
 use crate::fleet::signed_command::{OperatorSignature, OutsideOrder, Statement};
 use crate::id::{GroupName, ReleaseId, RequestId};
 use crate::level::Level;
 use crate::node::Node;
-use crate::node::event::{Failure, Output};
+use crate::node::event::{Failure, Operation, Output};
 use crate::node::requests::Asker;
 use crate::time::Instant;
 use crate::trust::credential::Credential;
@@ -53,7 +54,24 @@ impl Node {
             allow_downtime: false,
             person,
         };
-        let command = Command::CreateRollout(new);
+        self.draft(random, Command::CreateRollout(new))
+    }
+
+    /// Like [`Self::draft_deployment`], for an order about the rollout under way.
+    ///
+    /// # Errors
+    /// There is no such rollout.
+    pub fn draft_steering(
+        &self,
+        random: u64,
+        group: GroupName,
+        order: Order,
+        person: String,
+    ) -> Result<Vec<u8>, Failure> {
+        self.draft(random, self.command(Operation::Steer { group, order, person })?)
+    }
+
+    fn draft(&self, random: u64, command: Command) -> Result<Vec<u8>, Failure> {
         let allowed = self.fleet().check_level(Level::of_frame(&codec::encode(&command)), &command);
         allowed.map_err(|refusal| Failure::Refused(refusal.to_string()))?;
         Ok(codec::encode(&Statement {
@@ -79,7 +97,7 @@ impl Node {
         }
     }
 
-    /// Checks an order from outside. This node signs it too, so it must be one that [`Self::draft_deployment`] makes: with this
+    /// Checks an order from outside. This node signs it too, so it must be of a kind that it drafts: with this
     /// node's signature, another command would speak for this server.
     pub(super) fn read_outside_order(
         &self,
@@ -94,12 +112,17 @@ impl Node {
         let is_draft = statement.by == self.config.node
             && statement.request >= FIRST_DRAFT
             && statement.after <= self.fleet().applied()
-            && matches!(statement.command, Command::CreateRollout(_))
+            && matches!(statement.command, Command::CreateRollout(_) | Command::Steer { .. })
             // This node encodes the order again, and the signature must fit.
             && codec::encode(&statement) == order.statement;
-        match is_draft {
-            true => Ok((statement, credential)),
-            false => Err(refused("this server has not drafted the order".to_owned())),
+        if !is_draft {
+            return Err(refused("this server has not drafted the order".to_owned()));
         }
+        // The key of an operator gives its other orders only on a server.
+        if let Authority::Owner(steering) = statement.command.authority(statement.by) {
+            let checked = self.fleet().check_own_rollout(&credential, steering);
+            checked.map_err(|why| refused(why.to_string()))?;
+        }
+        Ok((statement, credential))
     }
 }

@@ -1,7 +1,7 @@
 //! Credentials: the rights that the root key of the mesh gives to other keys.
 //!
 //! A key can sign releases of the services that its credential names, and orders about the groups that it names. For some groups,
-//! the only order may be to deploy these releases. The key can do nothing else. Each credential has a serial number: a newer one
+//! it may only deploy these releases, and use its [`Permission`]s. Each credential has a serial number: a newer one
 //! for the same key replaces it, and so can revoke it.
 
 use core::fmt;
@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::artifact::header::Signature;
-use crate::codec::{self, DecodeError};
+use crate::codec::{self, DecodeError, Field};
 use crate::id::{GroupName, KeyId, KeyName, MeshId, ServiceName};
 use crate::time::UnixTime;
 use crate::trust::armor::{self, ArmorError};
@@ -52,10 +52,32 @@ pub struct Credential {
 pub struct Rights {
     /// Services whose releases the key may sign.
     pub services: Scope<ServiceName>,
-    /// Groups to which the key may deploy releases of its services. It may give no other order about them.
+    /// Groups to which the key may deploy releases of its services.
     pub deployments: Scope<GroupName>,
     /// Groups about which the key may give every order. Orders about whole servers need all groups.
     pub groups: Scope<GroupName>,
+    /// Further rights in the groups of `deployments`.
+    #[serde(default, with = "Field::<6>")]
+    #[schemars(with = "BTreeSet<Permission>")]
+    pub permissions: BTreeSet<Permission>,
+}
+
+/// Right of a key in the groups to which it deploys.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum Permission {
+    /// List the rollouts, and abort or roll back one that the key has ordered.
+    Rollback,
+    /// Give the approval that such a rollout awaits.
+    Promote,
+    /// Read the output of the service.
+    Logs,
+    /// Let a server run the commands of a `[build]`, with the group's variables for builds.
+    Build,
+    /// Let a server build a Dockerfile, which its engine does as root.
+    Dockerfile,
 }
 
 impl Rights {
@@ -74,8 +96,18 @@ impl Rights {
         Self { groups, ..Self::none() }
     }
 
+    /// Returns the right to sign releases of these services, and to deploy them to these groups.
+    pub fn deployer(services: Scope<ServiceName>, deployments: Scope<GroupName>) -> Self {
+        Self { services, deployments, groups: Scope::nothing(), permissions: BTreeSet::new() }
+    }
+
     fn none() -> Self {
-        Self { services: Scope::nothing(), deployments: Scope::nothing(), groups: Scope::nothing() }
+        Self::deployer(Scope::nothing(), Scope::nothing())
+    }
+
+    /// Returns whether the key has a permission in a group.
+    pub fn permits(&self, permission: Permission, group: &GroupName) -> bool {
+        self.permissions.contains(&permission) && self.deployments.contains(group)
     }
 
     /// Returns whether the key may deploy releases of a service to a group.
@@ -140,6 +172,14 @@ impl Credential {
     /// Returns whether the credential has expired.
     pub fn expired_at(&self, now: UnixTime) -> bool {
         self.expires.is_some_and(|expires| now > expires)
+    }
+
+    /// Returns the next credential of this key, which has these permissions. Only the log gets it: the text of a key keeps the form that
+    /// the clients of all released versions read.
+    #[must_use]
+    pub fn with_permissions(&self, permissions: BTreeSet<Permission>) -> Self {
+        let rights = Rights { permissions, ..self.rights.clone() };
+        Self { serial: self.serial.saturating_add(1), rights, ..self.clone() }
     }
 
     /// Returns the credential that revokes the key of this one.
@@ -301,6 +341,11 @@ impl Signer {
         self.key.sign(SignaturePurpose::OutputPass, bytes)
     }
 
+    /// Signs a call to the server that builds for this key.
+    pub(crate) fn sign_build_call(&self, bytes: &[u8]) -> Signature {
+        self.key.sign(SignaturePurpose::BuildCall, bytes)
+    }
+
     /// Returns the credential as the root key has signed it.
     pub fn signed_credential(&self) -> &SignedCredential {
         &self.signed
@@ -347,6 +392,18 @@ impl<T: Ord + fmt::Display> fmt::Display for Scope<T> {
                 f.write_str(&names.join(", "))
             }
         }
+    }
+}
+
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Rollback => "rollback",
+            Self::Promote => "promote",
+            Self::Logs => "logs",
+            Self::Build => "build",
+            Self::Dockerfile => "dockerfile",
+        })
     }
 }
 

@@ -32,6 +32,8 @@ pub enum SignaturePurpose {
     OutputPass,
     /// Portion of a release that a publisher is making.
     Portion,
+    /// Call to the server that builds for a key.
+    BuildCall,
 }
 
 impl SignaturePurpose {
@@ -48,6 +50,7 @@ impl SignaturePurpose {
             Self::Batch => b"baton batch v1\0",
             Self::SharedKey => b"baton shared key v1\0",
             Self::OutputPass => b"baton output pass v1\0",
+            Self::BuildCall => b"baton build call v1\0",
             Self::Portion => b"baton portion v1\0",
         }
     }

@@ -19,6 +19,7 @@ mod gates;
 mod joining;
 mod lives;
 mod maintenance;
+mod older_client;
 mod other_balancers;
 mod progress;
 mod remote;

@@ -1,11 +1,14 @@
 //! Deployments by a machine outside the mesh, such as a CI runner.
 
+mod own_work;
+
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use baton_node::server::remote;
 use baton_protocol::codec;
 use baton_protocol::fleet::command::{Command as LogCommand, Direction, NewRollout};
+use baton_protocol::fleet::output_pass::OutputPass;
 use baton_protocol::fleet::signed_command::{OutsideOrder, Statement};
 use baton_protocol::id::{Generation, LogIndex, NodeId, ReleaseId};
 use baton_protocol::trust::credential::Signer;
@@ -240,6 +243,9 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
         order(LogCommand::Live { incarnation: baton_protocol::id::Incarnation(9) }),
     ];
     let to_db = serde_json::to_vec(&json!({"group": "db", "release": "v1", "person": ""})).unwrap();
+    let abort = br#"{"order": "abort", "person": ""}"#;
+    let pass = OutputPass::sign(&thief.signer, by, &"db".parse().unwrap());
+    let lines = serde_json::to_vec(&json!({"query": {}, "pass": pass})).unwrap();
     for call in remote::calls() {
         let bodies: Vec<&[u8]> = match call.path {
             // The server proves its membership to every key that the mesh knows.
@@ -247,14 +253,21 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
             "/v1/offers" | "/v1/releases" => vec![&release],
             "/v1/plan" | "/v1/drafts" => vec![&to_db],
             "/v1/orders" => orders.iter().map(Vec::as_slice).collect(),
-            "/v1/rollouts/{group}" | "/v1/groups/{group}/sites" => vec![b""],
+            "/v1/rollouts/{group}"
+            | "/v1/groups/{group}/sites"
+            | "/v1/groups/{group}/rollouts"
+            | "/v1/logs/{group}/servers" => vec![b""],
+            "/v1/builders/{group}" => vec![b""],
+            "/v1/builders/{group}/calls" => vec![br#"{"frame": ""}"#],
+            "/v1/rollouts/{group}/drafts" => vec![abort],
+            "/v1/logs/{group}/servers/{name}" => vec![&lines],
             other => panic!("the new call {other} needs a case here"),
         };
-        let path = call.path.replace("{group}", "db");
+        let path = call.path.replace("{group}", "db").replace("{name}", "n2");
         for body in bodies {
             let refused = thief.call(call.method.as_str(), &path, body);
             let why = refused.expect_err(&path);
-            let reasons = ["may sign releases of web", "has not drafted"];
+            let reasons = ["may sign releases of web", "has not drafted", "lacks the right"];
             assert!(reasons.iter().any(|reason| why.contains(reason)), "{path}: {why}");
         }
     }

@@ -18,7 +18,7 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../integrations/ansib
 /// Web service on gunicorn that answers with its version.
 const SHOP: &str = r#"
 from pathlib import Path
-VERSION = Path(__file__).with_name("VERSION").read_bytes()
+VERSION = Path(__file__).with_name("built").read_bytes()
 def application(environ, start_response):
     start_response("200 OK", [("Content-Type", "text/plain")])
     return [VERSION]
@@ -26,6 +26,8 @@ def application(environ, start_response):
 
 const RELEASE: &str = r#"
 service = "shop"
+[build]
+command = ["cp", "VERSION", "built"]
 [run]
 command = ["gunicorn", "--bind", "0.0.0.0:${port}", "shop"]
 [ready]
@@ -69,7 +71,7 @@ fn playbooks_deploy_and_their_second_run_changes_nothing() {
         assert_eq!(recap.matches("changed=0 ").count(), 3, "{again:?} changes something");
     }
 
-    controller.write("build/VERSION", "v2");
+    controller.write("shop/VERSION", "v2");
     controller.play(&["site.yml", "--extra-vars", "version=v2"]);
     controller.assert_served("v2");
     controller.play(&["rollback.yml"]);
@@ -182,9 +184,9 @@ impl Controller<'_> {
             let (name, text) = block.split_once('\n').unwrap();
             self.write(name, text.split("```").next().unwrap());
         }
-        self.write("build/baton.toml", RELEASE);
-        self.write("build/shop.py", SHOP);
-        self.write("build/VERSION", "v1");
+        self.write("shop/baton.toml", RELEASE);
+        self.write("shop/shop.py", SHOP);
+        self.write("shop/VERSION", "v1");
         std::fs::copy(package, self.directory.join("baton.deb")).unwrap();
 
         for file in ["id_ed25519", "known_hosts"] {

@@ -11,6 +11,7 @@ mod churn;
 mod cloud;
 mod containers;
 mod contract;
+mod deployments;
 mod domains;
 mod first_steps;
 mod from_a_server;

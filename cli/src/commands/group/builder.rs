@@ -57,9 +57,8 @@ pub(super) async fn authorize(
         (own, Mesh::There(server)) => {
             let groups = own.map_or_else(Scope::nothing, |(_, rights)| rights.groups);
             let rights = Rights {
-                services: Scope::All,
-                deployments: Scope::Only([group.clone()].into()),
                 groups,
+                ..Rights::deployer(Scope::All, Scope::Only([group.clone()].into()))
             };
             replace_key(mesh, server, rights.clone()).await?;
             shared.tell(|| {

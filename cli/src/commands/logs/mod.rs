@@ -25,7 +25,7 @@ use crate::terminal::output::{Format, show, tell_line};
 /// Show or follow the lines that a service writes.
 ///
 /// Shows all servers of the group, with both slots, the workers, tasks, jobs and builds. On a server, without -f, --since and --grep, shows only that server.
-/// Other servers answer if this one has a key that may manage the group.
+/// Other servers answer if this one has a key that may manage the group. With --remote, the key needs --logs.
 ///
 ///   baton logs -f
 ///
@@ -117,7 +117,8 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         named => named.clone(),
     };
     let group = arguments.group.clone().resolve(&client).await?;
-    if arguments.is_plain() && server.is_none() && !relay::is_relayed() {
+    if arguments.is_plain() && server.is_none() && !relay::is_relayed() && shared.outside.is_none()
+    {
         let lines = client.logs(&group, &Lines { lines: arguments.query().lines }).await?;
         return Ok(show_plain(shared, &group, &lines, "this server"));
     }

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use baton_api::client::Client;
 use baton_api::exit::Failed;
 use baton_api::output::{OutputLine, OutputPage, OutputQuery};
+use baton_api::remote_request::RemoteOutputRequest;
+use baton_protocol::fleet::output_pass::OutputPass;
 use baton_protocol::id::GroupName;
 use baton_service::output::{LINES_MAX, USUAL_LINES, label};
 use futures::stream::{self, FuturesUnordered, StreamExt as _};
@@ -41,13 +43,39 @@ pub enum Form {
 
 /// Reader of a group, or of one of its servers.
 pub struct Reader {
-    client: Client,
-    group: GroupName,
+    source: Source,
     only: Option<String>,
     query: OutputQuery,
     servers: BTreeMap<String, Server>,
     /// This server, if it is read only for the group's builds.
     builder: Option<String>,
+}
+
+/// Way to the lines of a group.
+#[derive(Clone)]
+struct Source {
+    client: Client,
+    group: GroupName,
+    /// Pass that the key of a machine outside the mesh has signed for its server.
+    pass: Option<OutputPass>,
+}
+
+impl Source {
+    /// Reads a page in a task of its own. All calls from outside share one connection, which a call that nobody polls would hold.
+    async fn page(&self, server: &str, query: OutputQuery) -> Result<OutputPage, Failed> {
+        let (Self { client, group, pass }, server) = (self.clone(), server.to_owned());
+        let read = tokio::spawn(async move {
+            match pass {
+                Some(pass) => {
+                    client
+                        .output_from_outside(&group, &server, &RemoteOutputRequest { query, pass })
+                        .await
+                }
+                None => client.output(&group, &server, &query).await,
+            }
+        });
+        read.await.map_err(Failed::error)?
+    }
 }
 
 #[derive(Default)]
@@ -60,18 +88,25 @@ struct Server {
 
 impl Reader {
     pub fn new(client: Client, group: GroupName, only: Option<String>, query: OutputQuery) -> Self {
-        Self { client, group, only, query, servers: BTreeMap::new(), builder: None }
+        let source = Source { client, group, pass: None };
+        Self { source, only, query, servers: BTreeMap::new(), builder: None }
     }
 
     async fn names(&mut self) -> Result<Vec<String>, Failed> {
         if let Some(only) = &self.only {
             return Ok(vec![only.clone()]);
         }
-        let nodes = self.client.nodes().await?.into_iter();
-        let members = nodes.filter(|it| it.groups.iter().any(|name| name == self.group.as_str()));
+        let Source { client, group, pass } = &mut self.source;
+        if let Some(server) = client.remote() {
+            let sources = client.log_sources(group).await?;
+            *pass = Some(OutputPass::sign(server.signer(), sources.reader, group));
+            return Ok(sources.servers);
+        }
+        let nodes = client.nodes().await?.into_iter();
+        let members = nodes.filter(|it| it.groups.iter().any(|name| name == group.as_str()));
         let mut names = Vec::from_iter(members.map(|it| it.name));
         // A build runs where the commands do.
-        let own = self.client.status().await?.node;
+        let own = client.status().await?.node;
         self.builder = own.filter(|it| !names.is_empty() && !names.contains(it));
         names.extend(self.builder.clone());
         Ok(names)
@@ -89,7 +124,7 @@ impl Reader {
         if answers.iter().all(|(name, page)| page.is_err() || self.builder.as_ref() == Some(name)) {
             let none = Failed::refused(format!(
                 "there is no server in a group {}; to list the groups: baton group list",
-                self.group
+                self.source.group
             ));
             return Err(answers.drain(..).find_map(|(_, page)| page.err()).unwrap_or(none));
         }
@@ -156,21 +191,15 @@ impl Reader {
         name: String,
         pause: Duration,
     ) -> impl Future<Output = (String, Result<OutputPage, Failed>)> + use<> {
-        let (client, group, query) = (self.client.clone(), self.group.clone(), self.query.clone());
+        let (source, query) = (self.source.clone(), self.query.clone());
         let after = self.servers.get(&name).and_then(|it| it.last.clone());
         async move {
             tokio::time::sleep(pause).await;
             let page = match after {
                 Some(_) => {
-                    client
-                        .output(
-                            &group,
-                            &name,
-                            &OutputQuery { after, lines: Some(LINES_MAX), ..query },
-                        )
-                        .await
+                    source.page(&name, OutputQuery { after, lines: Some(LINES_MAX), ..query }).await
                 }
-                None => last_pages(&client, &group, &name, query).await,
+                None => last_pages(&source, &name, query).await,
             };
             (name, page)
         }
@@ -236,17 +265,16 @@ fn time_of(line: &OutputLine) -> Option<Timestamp> {
 
 /// Reads pages backward until they have the lines of the query, and joins them.
 async fn last_pages(
-    client: &Client,
-    group: &GroupName,
+    source: &Source,
     server: &str,
     mut query: OutputQuery,
 ) -> Result<OutputPage, Failed> {
     let wanted = query.lines.unwrap_or(USUAL_LINES) as usize;
-    let mut all = client.output(group, &server, &query).await?;
+    let mut all = source.page(server, query.clone()).await?;
     while all.partial && all.lines.len() < wanted && query.before.as_ref() != Some(&all.first) {
         (query.before, query.lines) =
             (Some(all.first), u32::try_from(wanted - all.lines.len()).ok());
-        let older = client.output(group, &server, &query).await?;
+        let older = source.page(server, query.clone()).await?;
         all = OutputPage { lines: [older.lines, all.lines].concat(), last: all.last, ..older };
     }
     Ok(OutputPage { partial: false, ..all })

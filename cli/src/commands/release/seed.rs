@@ -2,15 +2,15 @@
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_deploy::build;
+use baton_deploy::input::Files;
 use baton_deploy::seeding;
 use baton_protocol::baton_toml::service;
 use baton_protocol::id::{ServiceName, Version};
-use baton_source::Source;
 use clap::builder::ArgPredicate;
 
 use crate::laptop::transfer;
 use crate::options::shared::Shared;
-use crate::options::source::{AssetArguments, Files, ImageArguments};
+use crate::options::source::{AssetArguments, ImageArguments};
 use crate::terminal::output::{print_line, show};
 
 /// Create a release from a directory or an image, or read it from its file, and spread it without activating it.
@@ -43,21 +43,16 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         return Ok(Exit::Done);
     };
     let (caller, asset, image) = (shared.caller(), asset.into(), image.into());
-    if let Some(laptop) = &shared.laptop {
-        let files = Files { what: source, asset, image, version, builds: false };
-        if !files.are_named() {
-            return Err(Failed::refused(format!(
-                "{}: there is no such file or directory",
-                files.what
-            )));
-        }
-        return transfer::relay_with(shared, laptop, files, None, None).await;
-    }
     let source = match transfer::uploaded()? {
         Some(source) => source,
         None => {
-            let source =
-                Source::find(&caller, &source, &asset)?.with_image(&caller, &image, None).await?;
+            let files = Files::parse(&source, asset, image, false)?;
+            if let Some(laptop) = &shared.laptop {
+                let (source, server) =
+                    (files.for_upload(&caller, version.as_ref()).await?, laptop.enter()?);
+                return transfer::upload(shared, &server, source)?.run(&server).await;
+            }
+            let source = files.fetch(&caller, None).await?;
             source.check(&caller, version.as_ref()).map(|()| source)?
         }
     };

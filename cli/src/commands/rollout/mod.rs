@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::request::{OrderRequest, OverrideRequest, Which};
+use baton_api::request::{OverrideRequest, Which};
 use baton_api::view::{
     GateView, InstanceView, PastRollout, RolloutNode, RolloutView, TaskView, first_line, span,
 };
@@ -45,6 +45,8 @@ pub enum Command {
     /// Continue a paused rollout.
     Resume(GroupOption),
     /// Begin the next stage, switch to green or end the watch now, without waiting for the end of the soak or for gates.
+    ///
+    /// With --remote, this only gives the approval that the key's own rollout awaits.
     Promote(GroupOption),
     /// Stop a rollout for good: updated servers stay updated, and no others begin.
     Abort(GroupOption),
@@ -154,8 +156,7 @@ async fn confirm(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
 }
 
 async fn order(shared: &Shared, group: &GroupName, order: Order) -> Result<(), Failed> {
-    let request = OrderRequest { order, person: person() };
-    shared.client().steer(&group, &request).await.map(drop)
+    baton_deploy::orders::steer(&shared.client(), group, order).await.map(drop)
 }
 
 fn in_rows(view: &RolloutView) -> String {

@@ -53,6 +53,10 @@ pub struct Arguments {
 
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let Arguments { group, to, max_unavailable, allow_downtime, no_wait, timeout } = arguments;
+    shared.refuse_from_outside(&[
+        ("--max-unavailable", max_unavailable.is_some()),
+        ("--allow-downtime", allow_downtime),
+    ])?;
     let caller = shared.caller();
     let group = group.resolve(&caller.client).await?;
     let last = latest(shared, &group).await?;

@@ -37,10 +37,10 @@ class Baton:
                 module.exit_json(msg=MISSING, **if_missing)
             module.fail_json(msg=MISSING)
 
-    def run(self, *arguments, data=None):
+    def run(self, *arguments, data=None, cwd=None):
         """Runs a command, and returns its answer whatever the exit code is."""
         command = [self.program, "-o", "json"] + list(arguments)
-        answer = Answer(*self.module.run_command(command, data=data, binary_data=True))
+        answer = Answer(*self.module.run_command(command, data=data, binary_data=True, cwd=cwd))
         self.warn(answer.stderr)
         return answer
 

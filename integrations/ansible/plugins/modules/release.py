@@ -9,6 +9,7 @@ version_added: 0.1.0
 description:
   - Makes a release from a directory, a release file or a git repository, as C(baton seed) does.
   - The servers fetch the release, and no service changes. To install it, use M(baton.mesh.rollout).
+  - A build needs the variables of a group. For a project with a C([build]), use O(baton.mesh.rollout#module:project) instead.
 author:
   - The baton project (!UNKNOWN)
 options:

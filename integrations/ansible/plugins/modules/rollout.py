@@ -19,9 +19,14 @@ options:
     type: str
     required: true
   version:
-    description: Version that the group is to run. M(baton.mesh.release) makes it known to the mesh.
+    description: Version that the group is to run. O(project) or M(baton.mesh.release) makes it known to the mesh.
     type: str
     required: true
+  project:
+    description:
+      - Directory with a C(baton.toml) on the managed server, or a git repository such as V(github:acme/shop@v42).
+      - If the version is new to the mesh, it is made from this project, after its C([build]). Other files need another version.
+    type: str
   rollback:
     description:
       - Allow a return to a version that the group has run before.
@@ -61,9 +66,10 @@ seealso:
 """
 
 EXAMPLES = r"""
-- name: Install version 42
+- name: Build and install version 42
   baton.mesh.rollout:
     group: web
+    project: /srv/shop
     version: v42
 
 - name: Go back to version 41
@@ -97,13 +103,41 @@ rc:
   sample: 3
 """
 
+import os
+
 from ansible.module_utils.basic import AnsibleModule
-from ansible_collections.baton.mesh.plugins.module_utils.cli import Baton
+from ansible_collections.baton.mesh.plugins.module_utils.cli import Answer, Baton
 
 
 def is_under_way(last, version):
     """Returns whether the last rollout of a group still installs the version."""
     return last is not None and not last["over"] and not last["back"] and last["version"] == version
+
+
+def deploy_options(params: dict) -> list:
+    """Returns the options of `baton deploy`."""
+    flags = {"--no-wait": not params["wait"], "--no-error-guard": not params["error_guard"], "--queue": params["queue"]}
+    return ["-g", params["group"], "--timeout", params["timeout"]] + [flag for flag, is_set in flags.items() if is_set]
+
+
+def deploy_project(baton: Baton, params: dict) -> Answer:
+    """Deploys a project as a new version."""
+    project = params["project"]
+    arguments = ["deploy", "--version=" + params["version"]] + deploy_options(params)
+    if os.path.isdir(project):
+        return baton.run(*arguments, cwd=project)
+    return baton.run(*arguments, "--", project)
+
+
+def finish(baton: Baton, answer: Answer, diff: dict) -> None:
+    """Ends the module with the result of a rollout."""
+    if answer.code == 0:
+        baton.module.exit_json(changed=True, rollout=answer.data, diff=diff)
+    # If baton prints the rollout at its end, the reason is there, and standard error has only the output of the build.
+    if "phase" not in (answer.data or {}):
+        baton.fail(answer)
+    answer.message = "%(phase)s: %(reason)s" % answer.data
+    baton.fail(answer, rollout=answer.data)
 
 
 def to_arguments(params, last):
@@ -115,11 +149,7 @@ def to_arguments(params, last):
     if not params["wait"]:
         limits.append("--no-wait")
     if not params["rollback"]:
-        if not params["error_guard"]:
-            limits.append("--no-error-guard")
-        if params["queue"]:
-            limits.append("--queue")
-        return ["deploy", version, "-g", group] + limits
+        return ["deploy", version] + deploy_options(params)
     arguments = ["rollout", "rollback", "-g", group] + limits
     # Without --to, baton turns a rollout back that is still in progress.
     if last is not None and not last["over"] and last["previous"] == version:
@@ -132,6 +162,7 @@ def main():
         argument_spec=dict(
             group=dict(type="str", required=True),
             version=dict(type="str", required=True),
+            project=dict(type="str"),
             rollback=dict(type="bool", default=False),
             error_guard=dict(type="bool", default=True),
             queue=dict(type="bool", default=False),
@@ -144,6 +175,11 @@ def main():
     baton = Baton(module, if_missing=dict(changed=True))
     planned = baton.run("plan", version, "-g", group)
     plan = planned.data
+    if plan is None and module.params["project"]:
+        diff = dict(before=dict(), after=dict(version=version))
+        if module.check_mode:
+            module.exit_json(changed=True, diff=diff)
+        finish(baton, deploy_project(baton, module.params), diff)
     if plan is None:
         if not module.check_mode:
             baton.fail(planned)
@@ -163,14 +199,7 @@ def main():
         module.exit_json(changed=True, diff=diff)
     # A group without any rollout has no status.
     last = baton.run("rollout", "status", "-g", group).data
-    answer = baton.run(*to_arguments(module.params, last))
-    if answer.code == 0:
-        module.exit_json(changed=True, rollout=answer.data, diff=diff)
-    # If baton prints the rollout at its end, the reason is there.
-    if answer.message:
-        baton.fail(answer)
-    answer.message = "%(phase)s: %(reason)s" % answer.data
-    baton.fail(answer, rollout=answer.data)
+    finish(baton, baton.run(*to_arguments(module.params, last)), diff)
 
 
 if __name__ == "__main__":

@@ -1,15 +1,19 @@
 description: >
-  Release a directory, and wait until all servers of the group run it. The variables BATON_REMOTE and BATON_KEY come from a context.
+  Deploy a project or a directory, and wait until all servers of the group run it. The variables BATON_REMOTE and BATON_KEY come from a context.
   Later steps get the result in BATON_RESULT, BATON_MESSAGE, BATON_RELEASE and BATON_ROLLOUT.
 parameters:
   group:
     type: string
     description: Group of servers to deploy to.
+  project:
+    type: string
+    default: ''
+    description: Directory of the checkout that has the baton.toml, such as ".". A server runs its [build].
   directory:
     type: string
     default: ''
     description: >
-      Directory to release. Its baton.toml says how to run the service. Without it, the servers go back to the release of this version.
+      Directory with finished files and their baton.toml, instead of a project. Without either, the servers go back to the release of this version.
   version:
     type: string
     default: ''
@@ -26,6 +30,11 @@ parameters:
     type: boolean
     default: true
     description: Set this to false to end the step as soon as the rollout has started.
+  approval:
+    type: enum
+    enum: [fail, pause, promote]
+    default: fail
+    description: At an awaited approval, "fail" fails the job, and "pause" lets it succeed. "promote" deploys nothing, and gives that approval.
   program:
     type: string
     default: ''
@@ -49,6 +58,7 @@ steps:
         BATON_GROUP: << parameters.group >>
         BATON_VERSION: << parameters.version >>
         BATON_ENVIRONMENT: << parameters.environment >>
+        BATON_APPROVAL: << parameters.approval >>
         BATON_ROLLBACK: << parameters.rollback >>
         BATON_OUTPUT: /tmp/baton-<< parameters.group >>.env
       command: <<include(scripts/announce.sh)>>
@@ -58,6 +68,8 @@ steps:
       no_output_timeout: 5h
       environment:
         BATON_GROUP: << parameters.group >>
+        BATON_PROJECT: << parameters.project >>
+        BATON_APPROVAL: << parameters.approval >>
         BATON_DIRECTORY: << parameters.directory >>
         BATON_VERSION: << parameters.version >>
         BATON_SERVICE: << parameters.service >>

@@ -1,13 +1,18 @@
 description: >
-  Release a directory of the workspace, and wait until all servers of the group run it. Give the job a context with the variables
+  Deploy the checkout or a directory of the workspace, and wait until all servers of the group run it. Give the job a context with the variables
   BATON_REMOTE and BATON_KEY.
 parameters:
   group:
     type: string
     description: Group of servers to deploy to.
+  project:
+    type: string
+    default: ''
+    description: Directory of the checkout that has the baton.toml, such as ".". A server runs its [build].
   directory:
     type: string
-    description: Directory to release. Its baton.toml says how to run the service.
+    default: ''
+    description: Directory with finished files and their baton.toml, instead of a project.
   version:
     type: string
     default: ''
@@ -24,6 +29,11 @@ parameters:
     type: boolean
     default: true
     description: Set this to false to end the step as soon as the rollout has started.
+  approval:
+    type: enum
+    enum: [fail, pause, promote]
+    default: fail
+    description: At an awaited approval, "fail" fails the job, and "pause" lets it succeed. "promote" deploys nothing, and gives that approval.
   program:
     type: string
     default: ''
@@ -43,10 +53,19 @@ parameters:
 docker:
   - image: cimg/base:current
 steps:
-  - attach_workspace:
-      at: .
+  - when:
+      condition: << parameters.project >>
+      steps:
+        - checkout
+  - when:
+      condition: << parameters.directory >>
+      steps:
+        - attach_workspace:
+            at: .
   - rollout:
       group: << parameters.group >>
+      project: << parameters.project >>
+      approval: << parameters.approval >>
       directory: << parameters.directory >>
       version: << parameters.version >>
       service: << parameters.service >>

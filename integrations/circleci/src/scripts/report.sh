@@ -12,7 +12,7 @@ value() {
 }
 case $(value BATON_RESULT) in
   done) set -- --status=SUCCESS ;;
-  started | timeout) set -- --status=RUNNING ;;
+  started | awaits-approval | timeout) set -- --status=RUNNING ;;
   *) set -- --status=FAILED --failure-reason="$(value BATON_MESSAGE)" ;;
 esac
 [ -z "$BATON_ENVIRONMENT" ] ||

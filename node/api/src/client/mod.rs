@@ -51,6 +51,14 @@ pub enum Client {
 }
 
 impl Client {
+    /// Returns the server through which this machine works, if it is outside the mesh.
+    pub fn remote(&self) -> Option<&RemoteServer> {
+        match self {
+            Self::Local(_) => None,
+            Self::Remote(server) => Some(server),
+        }
+    }
+
     /// Makes a call. `path` is that of the route, with the values of its parameters.
     pub(super) async fn call<I: Serialize, A: DeserializeOwned>(
         &self,

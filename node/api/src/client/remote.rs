@@ -60,6 +60,11 @@ impl RemoteServer {
         Self { addresses, signer, connect, connection: Mutex::default() }
     }
 
+    /// Returns the key of this machine.
+    pub fn signer(&self) -> &Signer {
+        &self.signer
+    }
+
     /// Sends a request, on a new connection if necessary.
     async fn send(&self, request: Request<Body>) -> Result<Answer, Failed> {
         let mut connection = self.connection.lock().await;

@@ -1,7 +1,7 @@
 //! Keys that sign releases and orders.
 
 use baton_protocol::node::Node;
-use baton_protocol::trust::credential::{Credential, Scope};
+use baton_protocol::trust::credential::{Credential, Permission, Scope};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,9 @@ pub struct CredentialView {
     pub services: Option<Vec<String>>,
     /// Groups to which the key may deploy releases of these services.
     pub deployments: Vec<String>,
+    /// Further rights of the key in these groups.
+    #[serde(default)]
+    pub permissions: Vec<Permission>,
     /// Groups about which the key may give every order; `None` for all groups and servers.
     pub groups: Option<Vec<String>>,
     /// Time after which the key signs nothing new, in seconds since 1970.
@@ -42,6 +45,7 @@ pub fn credentials(this: &Node) -> Vec<CredentialView> {
         serial: it.serial,
         services: names(&it.rights.services),
         deployments: names(&it.rights.deployments).unwrap_or_default(),
+        permissions: it.rights.permissions.iter().copied().collect(),
         groups: names(&it.rights.groups),
         expires: it.expires.map(|expires| expires.0),
         is_revoked: it.is_revoked(),

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use baton_protocol::artifact::path::SafePath;
 use baton_protocol::baton_toml::runtime::Tool;
+use baton_protocol::id::GroupName;
 
 use super::runtime;
 use super::unit::{self, Job};
@@ -85,7 +86,7 @@ impl<'a> Shell<'a> {
 
     /// Returns the home directory, in which pip, npm, cargo and others keep their downloads.
     pub(super) fn home(&self) -> PathBuf {
-        format!("/var/cache/{CACHE}/{}", self.job.group).into()
+        home_of(self.job.group)
     }
 
     /// Runs a command among `files` until it ends. Returns the exact versions of the tools.
@@ -145,6 +146,11 @@ impl<'a> Shell<'a> {
         let failed = || Failed::error(String::from_utf8_lossy(&given.stderr).trim());
         given.status.success().then_some(()).ok_or_else(failed)
     }
+}
+
+/// Returns the home directory of the builds for a group.
+pub(super) fn home_of(group: &GroupName) -> PathBuf {
+    format!("/var/cache/{CACHE}/{group}").into()
 }
 
 /// Returns the directory to release, with a `baton.toml` in it. `definition` is the text of that in the repository.

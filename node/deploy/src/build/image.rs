@@ -180,6 +180,9 @@ impl<'a> ImageBuild<'a> {
         );
         let mut settings = Vec::from_iter(SETTINGS.map(str::to_owned));
         settings.push(format!("Environment=TMPDIR={}", layers.scratch().display()));
+        if !job.has_logins {
+            settings.extend(without_logins(&handed_to_engine(job.group)).map_err(Failed::error)?);
+        }
         let built = unit::run(caller, job, &settings, &words, |line| layers.follow(line)).await;
         let place = match built {
             Ok(()) => self.save(&tag, definition).await,
@@ -327,6 +330,15 @@ impl<'a> ImageBuild<'a> {
         failed.message = format!("{}\n{advice}", failed.message);
         failed
     }
+}
+
+/// Makes a home in `directory`, and returns the settings with which an engine finds no login to a registry.
+fn without_logins(directory: &Path) -> io::Result<[String; 2]> {
+    let home = directory.join("home");
+    let logins = home.join("auth.json");
+    Access::Private.new_directory(&home).and_then(|()| Access::Private.write(&logins, "{}"))?;
+    Ok([("HOME", home), ("REGISTRY_AUTH_FILE", logins)]
+        .map(|(name, path)| format!("Environment={name}={}", path.display())))
 }
 
 /// Returns the policy of the server, without the images that lie in its files.

@@ -6,7 +6,7 @@
 //! * `command`, `image`: the two kinds of builds; `layers`: removes what an engine no longer needs
 //! * `needs`: asks the servers beforehand; `runtime`: installs those of `[runtime]`
 //! * `install`: the step for runtimes and dependencies; `installed`: keeps its result for later builds
-//! * `unit`: runs either kind, within limits; `guard`: cleans up after it
+//! * `unit`: runs either kind, within limits; `guard`: cleans up after it; `taint`: forgets what a revoked key has left
 
 mod command;
 mod earlier;
@@ -19,6 +19,7 @@ mod layers;
 mod needs;
 mod runtime;
 mod sources;
+mod taint;
 mod unit;
 
 use std::collections::BTreeMap;
@@ -29,11 +30,14 @@ use std::time::Instant;
 use baton_protocol::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
 use baton_protocol::baton_toml::runtime::DIRECTORY as RUNTIME;
 use baton_protocol::baton_toml::service::{BuildSpec, Recipe, ServiceFile};
-use baton_protocol::id::{GroupName, ServiceName, Version};
+use baton_protocol::id::{ChunkHash, GroupName, ServiceName, Version};
+use baton_protocol::trust::credential::{Credential, Permission, Signer};
+use baton_protocol::trust::release;
 
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
 use baton_api::wall_clock::date_version;
+use baton_host::keys::{NOT_A_PUBLISHER, signer_here};
 use baton_source::definition::{definition_of, files_of};
 use baton_source::{Source, Temporary};
 use command::{Shell, Step};
@@ -41,6 +45,7 @@ use guard::Guard;
 pub(crate) use guard::is_under_way;
 use image::ImageBuild;
 use installed::Loan;
+use taint::Taint;
 
 /// Result of the step before packing.
 pub enum Built {
@@ -97,6 +102,8 @@ pub struct Wanted<'a> {
     pub version: Option<&'a Version>,
     /// Whether nothing that an earlier build has made may be used.
     pub is_clean: bool,
+    /// Key on another machine that has asked for the build, and signs its release.
+    pub key: Option<&'a Credential>,
 }
 
 /// Runs the build of a repository, if it has one. Other files are released as they are.
@@ -106,7 +113,7 @@ pub struct Wanted<'a> {
 pub async fn run(
     caller: &Caller,
     source: &Source,
-    Wanted { group, service, version, is_clean }: Wanted<'_>,
+    Wanted { group, service, version, is_clean, key }: Wanted<'_>,
 ) -> Result<Built, Failed> {
     let (text, file) = definition_of(source)?;
     let service = service.or(file.service.as_ref());
@@ -148,7 +155,8 @@ pub async fn run(
         variables: builds.variables,
         runtimes: BTreeMap::new(),
     };
-    let own = builds.releases.iter().filter(|it| it.service == *service && !is_clean);
+    let own =
+        builds.releases.iter().filter(|it| it.service == *service && !is_clean && !it.is_revoked);
     let files = match earlier::copy(caller, own, files, (&text, &file)).await? {
         Some((place, runtimes)) => {
             record.runtimes = runtimes;
@@ -156,8 +164,15 @@ pub async fn run(
             Files { _place: Some(place), ..files }
         }
         None => {
-            make(caller, source, (&text, &file, build), (service, &version, is_clean), &mut record)
-                .await?
+            make(
+                caller,
+                source,
+                (&text, &file, build),
+                (service, &version, is_clean),
+                key,
+                &mut record,
+            )
+            .await?
         }
     };
     Ok(Built::Files(Box::new(Files { version: Some(version), record: Some(record), ..files })))
@@ -198,18 +213,53 @@ fn warn_of_export(caller: &Caller, recipe: &Recipe) {
     }
 }
 
+/// Returns the key of this server, if it signs releases.
+pub(crate) fn publisher_here(caller: &Caller) -> Result<Signer, Failed> {
+    let signer =
+        signer_here(caller)?.filter(|signer| !signer.credential().rights.services.is_empty());
+    signer.ok_or_else(|| Failed::refused(NOT_A_PUBLISHER))
+}
+
+/// Refuses a build that a `key` on another machine may not ask for, or whose release nobody could sign.
+fn check_key(
+    caller: &Caller,
+    key: Option<&Credential>,
+    (group, service): (&GroupName, &ServiceName),
+    recipe: &Recipe,
+) -> Result<(), Failed> {
+    let Some(key) = key else { return publisher_here(caller).map(drop) };
+    release::check(key, service)
+        .map_err(|error| Failed::refused(baton_api::with_todays_names(error)))?;
+    match recipe {
+        Recipe::Image(_) if !key.manages_builders() => {
+            key.check_permission(Permission::Dockerfile, group).map_err(Failed::refused)
+        }
+        Recipe::Image(_) | Recipe::Command { .. } => Ok(()),
+    }
+}
+
+/// Returns the hash of the files that a build would get. Blocks.
+pub(crate) fn hash_of(source: &Source) -> Result<ChunkHash, Failed> {
+    Ok(sources::hash(&source.path)?.with(&definition_of(source)?.0))
+}
+
 /// Runs a build with the inputs of the `record`, and adds its runtimes there.
 async fn make(
     caller: &Caller,
     source: &Source,
     (text, file, build): (&str, &ServiceFile, &BuildSpec),
     (service, version, is_clean): (&ServiceName, &Version, bool),
+    key: Option<&Credential>,
     record: &mut BuildRecord,
 ) -> Result<Files, Failed> {
     let (group, checkout, tools) = (&record.group, &source.path, &file.runtime.tools);
     let directory = caller.client.build_directory(&group).await?;
+    check_key(caller, key, (group, service), &build.recipe)?;
     needs::check(caller, group, file, build).await?;
     let mut guard = Guard::start(group, checkout)?;
+    let taint = Taint::begin(caller, group, key).await?;
+    let (is_clean, has_logins) =
+        (is_clean || taint.is_revoked, key.is_none_or(Credential::manages_builders));
     let variables = take_variables(caller, group).await?;
     if caller.client.builds(&group).await?.variables != record.variables {
         let message =
@@ -219,8 +269,16 @@ async fn make(
     // A commit comes from a laptop or a CI system, and systemd would split other text into several variables.
     let commit = source.origin.as_ref().map(|it| it.commit.as_str());
     let commit = commit.filter(|it| it.chars().all(|it| it.is_ascii_alphanumeric()));
-    let job =
-        unit::Job { group, checkout, version, commit, variables, timeout: build.timeout, is_clean };
+    let job = unit::Job {
+        group,
+        checkout,
+        version,
+        commit,
+        variables,
+        timeout: build.timeout,
+        is_clean,
+        has_logins,
+    };
     let (begun, mut loan) = (Instant::now(), None);
     let built = match &build.recipe {
         Recipe::Command { command, install, .. } => {
@@ -246,6 +304,7 @@ async fn make(
         Ok(built) => built,
         Err(failed) => return Err(with_withheld(caller, group, &build.recipe, failed).await),
     };
+    taint.end()?;
     let with = runtime::in_words(&runtimes);
     caller.tell(|| {
         format!(
@@ -278,10 +337,11 @@ async fn take_variables(caller: &Caller, group: &GroupName) -> Result<Option<Fil
 
 /// Says why an earlier release of a version is not reused.
 fn difference(
-    EarlierBuild { service, version, sources, other_values, .. }: &EarlierBuild,
+    EarlierBuild { service, version, sources, other_values, is_revoked, .. }: &EarlierBuild,
 ) -> String {
     let names = Vec::from_iter(other_values.iter().map(String::as_str)).join(", ");
     match sources {
+        _ if *is_revoked => format!("the key of release {service} {version} was revoked"),
         _ if names.is_empty() => format!("release {service} {version} was made from other files"),
         Some(_) => format!("release {service} {version} was built with other values for {names}"),
         None => format!("release {service} {version} does not record its values for {names}"),
@@ -347,7 +407,7 @@ pub fn refuse(source: &Source) -> Result<(), Failed> {
     match definition_of(source)?.1.build {
         None => Ok(()),
         Some(_) => Err(Failed::refused(
-            "the baton.toml of this repository has a [build]. Only `baton deploy` and `baton follow` on a server run it. Or \
+            "the baton.toml of this repository has a [build]. Only `baton deploy` and `baton follow` run it. Or \
              build the files first, and name their directory",
         )),
     }

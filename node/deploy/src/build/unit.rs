@@ -59,6 +59,8 @@ pub(super) struct Job<'a> {
     pub(super) timeout: Duration,
     /// Whether nothing that an earlier build has made may be used.
     pub(super) is_clean: bool,
+    /// Whether an engine may use the logins of this server to registries.
+    pub(super) has_logins: bool,
 }
 
 impl Job<'_> {

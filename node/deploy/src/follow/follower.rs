@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use super::Settings;
 use super::report::{Reporter, State};
 use super::source::{Latest, Source};
+use crate::input::{Files, Input, Place};
 use crate::{Request, plan};
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
@@ -168,7 +169,8 @@ impl<'a> Follower<'a> {
                 Step::ReadFirst(first) => facts.past_of_first = Some(self.past_of(&first).await?),
                 Step::Report(result) => self.tell(&result),
                 Step::Wait { reason } => {
-                    self.waits_for = reason;
+                    let withheld = || facts.latest.as_ref()?.withheld(self.group, &facts.past);
+                    self.waits_for = reason.or_else(withheld);
                     return Ok(false);
                 }
                 Step::Deploy(target) => return self.deploy(&target, &facts).await,
@@ -179,10 +181,10 @@ impl<'a> Follower<'a> {
     /// Finds a wrong address or a missing right. Returns why the latest release cannot be deployed yet, if that is so.
     pub(super) async fn try_out(&self) -> Result<Option<String>, Failed> {
         let latest = self.latest().await?;
-        self.past().await?;
+        let past = self.past().await?;
         self.past_of(self.after.unwrap_or(self.group)).await?;
         Ok(match latest {
-            Latest::Ready(_) => None,
+            Latest::Ready(target) => target.withheld(self.group, &past),
             Latest::Incomplete(why) => Some(why),
         })
     }
@@ -245,18 +247,25 @@ impl<'a> Follower<'a> {
     /// Makes the release if necessary, and starts its rollout.
     async fn begin(&self, attempt: &Attempt, supply: Supply) -> Result<Accepted, Failed> {
         let after = Some(attempt.after());
-        let request = |what| Request { after, ..Request::of(what, self.group.clone()) };
-        match supply {
+        let (what, input, version, direction) = match supply {
             Supply::Known(id, direction) => {
-                crate::begin(self.caller, &request(id.to_string()), None, direction).await
+                (id.to_string(), Input::Release(id.to_string()), None, direction)
             }
             Supply::New(version) => {
                 let repository = self.source.repository().at(attempt.target().reference());
-                let asset = self.source.asset();
-                let request = Request { asset, version, ..request(repository.to_string()) };
-                crate::begin(self.caller, &request, Some(&repository), Direction::Once).await
+                let (what, place) = (repository.to_string(), Place::Repository(repository));
+                let files = Files {
+                    place,
+                    asset: self.source.asset(),
+                    image: Default::default(),
+                    builds: false,
+                };
+                (what, Input::Files(files), version, Direction::Once)
             }
-        }
+        };
+        let request =
+            Request { after, version, direction, ..Request::of(what, self.group.clone()) };
+        crate::begin(self.caller, &input, &request).await
     }
 
     /// Returns the registered releases of the group's service.
@@ -269,7 +278,7 @@ impl<'a> Follower<'a> {
             return Ok(Vec::new());
         };
         let builds = self.caller.client.builds(&self.group).await?.releases;
-        let builds = builds.iter().filter(|it| !it.other_values.is_empty());
+        let builds = builds.iter().filter(|it| it.is_revoked || !it.other_values.is_empty());
         // An asset was built elsewhere.
         let other = Vec::from_iter(
             builds.filter(|_| self.source.asset().asset.is_none()).map(|it| it.id.to_string()),

@@ -8,8 +8,8 @@ use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 
 /// Refusal of a release on a server without a signing key.
-pub const NOT_A_PUBLISHER: &str = "this server has no key to sign releases. Deploy on the server that founded the mesh, or make a key there (baton \
-     key new NAME --all-services --all-groups) and store it here (baton key use). If that server is lost: baton recover";
+pub const NOT_A_PUBLISHER: &str = "this server has no key to sign releases. To give it one: baton key new NAME --all-services --all-groups | \
+     baton --ssh THIS_SERVER key use. If the server that founded the mesh is lost: baton recover";
 
 /// Returns the mesh that this server is in.
 pub fn mesh_here(caller: &Caller) -> Result<MeshFile, Failed> {

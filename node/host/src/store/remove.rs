@@ -34,15 +34,7 @@ impl Store {
         let pinned = self.pinned()?;
         let mut going = self.unwanted(keep, &pinned);
         for &release in &going {
-            let dir = self.release_dir(release)?;
-            let mut state = self.state();
-            state.staged.remove(&release);
-            state.damaged.remove(&release);
-            state.loaded.retain(|(id, _)| *id != release);
-            drop(state);
-            self.files.close(release);
-            let trash = self.move_to_trash(&dir)?;
-            self.state().retired.push(trash);
+            self.retire_one(release)?;
         }
         for release in self.partials()?.into_iter().filter(|id| !keep.contains(id)) {
             if self.state().unheard.contains(&release) {
@@ -52,6 +44,32 @@ impl Store {
             going.push(release);
         }
         Ok(going)
+    }
+
+    fn retire_one(&self, release: ReleaseId) -> Result<(), StoreError> {
+        let dir = self.release_dir(release)?;
+        let mut state = self.state();
+        state.staged.remove(&release);
+        state.damaged.remove(&release);
+        state.loaded.retain(|(id, _)| *id != release);
+        drop(state);
+        self.files.close(release);
+        let trash = self.move_to_trash(&dir)?;
+        self.state().retired.push(trash);
+        Ok(())
+    }
+
+    /// Removes a release that was packed here, and that nobody has signed. Its version is free again.
+    ///
+    /// # Errors
+    /// Its directory cannot be moved or removed.
+    pub fn remove_unsigned(&self, release: ReleaseId) -> Result<(), StoreError> {
+        if !self.header(release)?.signatures.is_empty() {
+            return Ok(());
+        }
+        self.retire_one(release)?;
+        self.forget_packed(release);
+        self.purge()
     }
 
     /// Deletes the files of retired releases, and waits for any other thread that does.

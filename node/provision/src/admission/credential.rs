@@ -17,14 +17,19 @@ use baton_host::keys;
 pub async fn issue(
     caller: &Caller,
     name: KeyName,
-    rights: Rights,
+    mut rights: Rights,
     expires: Option<UnixTime>,
 ) -> Result<Signer, Failed> {
     let root = token::mesh_key(caller)?;
     let key = SecretKey::from_seed(keys::random().map_err(Failed::error)?);
+    let permissions = std::mem::take(&mut rights.permissions);
     let signer = Signer::appoint(&root, key, name, rights, expires);
+    let credential = match permissions.is_empty() {
+        true => signer.signed_credential().clone(),
+        false => SignedCredential::issue(&root, &signer.credential().with_permissions(permissions)),
+    };
     // Without this entry, the key could not be listed or revoked before its first use.
-    announce(caller, signer.signed_credential().clone()).await?;
+    announce(caller, credential).await?;
     Ok(signer)
 }
 
@@ -51,7 +56,12 @@ pub async fn let_deploy(caller: &Caller, key: KeyId, group: &GroupName) -> Resul
         name: known.name.parse().map_err(Failed::error)?,
         serial: known.serial.saturating_add(1),
         expires: known.expires.map(UnixTime),
-        rights: Rights { services: scope(known.services), deployments, groups },
+        rights: Rights {
+            services: scope(known.services),
+            deployments,
+            groups,
+            permissions: known.permissions.into_iter().collect(),
+        },
     };
     announce(caller, SignedCredential::issue(&root, &credential)).await.map(|()| true)
 }

@@ -241,7 +241,8 @@ impl Adoption<'_> {
         let version = (!is_taken).then(|| FIRST.parse()).transpose().map_err(Failed::error)?;
         let (directory, image) = (&self.settings.unit.directory, self.image().await?);
         let source = image.as_ref().map_or(directory.as_path(), Temporary::path).to_owned();
-        let request = SeedRequest { source, service: None, version, origin: None, build: None };
+        let request =
+            SeedRequest { source, service: None, version, origin: None, build: None, job: None };
         let seeded = client.seed(&request).await?;
         if let Some(why) = seeded.obstacle {
             return Err(Failed { message: why, exit: Exit::NoQuorum });

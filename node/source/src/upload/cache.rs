@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use baton_protocol::artifact::header::ChunkRef;
 use baton_protocol::artifact::manifest::EntryKind;
 use baton_protocol::codec;
-use baton_protocol::id::ChunkHash;
+use baton_protocol::id::{ChunkHash, KeyId};
 use baton_protocol::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX};
 
 use super::{GREETING, Kind, List, MISSING, RECEIVED};
@@ -31,6 +31,15 @@ const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Time for which a chunk stays after its use, whatever the size is: its command may not have assembled the files yet.
 const NEEDED_FOR: Duration = Duration::from_secs(3600);
 
+/// Size that the chunks of one key never exceed.
+const KEY_BYTES_MAX: u64 = 2 * KEPT_BYTES_MAX;
+
+/// Room on the disk that the uploads of keys leave to the services.
+const RESERVED_BYTES: u64 = 256 * 1024 * 1024;
+
+/// Chunks of the list of one upload of a key.
+const LIST_CHUNKS_MAX: usize = 128;
+
 /// Room that the smallest file takes.
 const BLOCK_BYTES: u64 = 4096;
 
@@ -45,6 +54,40 @@ impl Cache {
     pub fn here() -> Result<Self, Failed> {
         Self::open(Path::new(DIRECTORY))
             .map_err(|error| Failed::error(format!("{DIRECTORY}: {error}")))
+    }
+
+    /// Opens the cache of a key. In a shared one, it could find and read the files of others by their hashes.
+    pub fn of_key(key: KeyId) -> Result<Self, Failed> {
+        let directory = Self::here()?.directory.join("keys").join(key.to_string());
+        Self::open(&directory)
+            .map_err(|error| Failed::error(format!("{}: {error}", directory.display())))
+    }
+
+    /// Deletes the old chunks of all keys, also of those that upload no more. Blocks.
+    pub fn trim_keys() {
+        for key in fs::read_dir(Path::new(DIRECTORY).join("keys")).into_iter().flatten().flatten() {
+            // The next upload of that key reports the error.
+            let _ = Self { directory: key.path() }.trim(SystemTime::now(), KEPT_BYTES_MAX);
+        }
+    }
+
+    /// Returns whether a chunk is missing or damaged. Blocks.
+    pub fn lacks(&self, hash: ChunkHash) -> bool {
+        self.get(hash).is_none()
+    }
+
+    /// Stores chunks of a key, within its quota. Blocks.
+    pub fn put_for_key(&self, chunks: &[impl AsRef<[u8]>]) -> io::Result<()> {
+        let new: u64 =
+            chunks.iter().map(|chunk| (chunk.as_ref().len() as u64).max(BLOCK_BYTES)).sum();
+        if self.trim(SystemTime::now(), KEPT_BYTES_MAX)? + new > KEY_BYTES_MAX {
+            return Err(io::Error::other(format!(
+                "a key may upload {} in an hour",
+                bytes(KEY_BYTES_MAX)
+            )));
+        }
+        self.check_room(new + RESERVED_BYTES)?;
+        chunks.iter().try_for_each(|chunk| self.put(chunk.as_ref()))
     }
 
     pub(super) fn open(directory: &Path) -> io::Result<Self> {
@@ -132,8 +175,8 @@ impl Cache {
         }
     }
 
-    /// Deletes old chunks, down to `most` bytes.
-    pub(super) fn trim(&self, now: SystemTime, most: u64) -> io::Result<()> {
+    /// Deletes old chunks, down to `most` bytes. Returns the size of the others.
+    pub(super) fn trim(&self, now: SystemTime, most: u64) -> io::Result<u64> {
         let files = fs::read_dir(self.directory.join("chunks"))?.flatten().filter_map(|entry| {
             let file = entry.metadata().ok()?;
             Some((
@@ -142,26 +185,48 @@ impl Cache {
                 entry.path(),
             ))
         });
-        let (mut files, mut sum) = (Vec::from_iter(files), 0);
+        let (mut files, mut sum, mut kept) = (Vec::from_iter(files), 0, 0);
         files.sort();
         for (age, size, path) in files {
             sum += size;
             if age > NEEDED_FOR && (sum > most || age > KEPT_FOR) {
                 // Another upload may have been faster.
                 let _ = fs::remove_file(path);
+            } else {
+                kept += size;
             }
         }
-        Ok(())
+        Ok(kept)
     }
 
     /// Makes the files of an upload. Blocks.
     pub fn assemble(&self, upload: ChunkHash) -> Result<Source, Failed> {
+        self.unpack(self.list(&[upload]).map_err(not_unpacked)?)
+    }
+
+    /// Makes the sources that a key has uploaded, from the chunks of their list. Blocks.
+    pub fn assemble_for_key(&self, list: &[ChunkHash]) -> Result<Source, Failed> {
+        if list.len() > LIST_CHUNKS_MAX {
+            return Err(Failed::refused("the list of the sources is too long"));
+        }
+        let list = self.list(list).map_err(not_unpacked)?;
+        list.check_for_key()?;
+        self.check_room(list.bytes() + list.entries.len() as u64 * BLOCK_BYTES + RESERVED_BYTES)
+            .map_err(not_unpacked)?;
+        self.unpack(list)
+    }
+
+    fn list(&self, chunks: &[ChunkHash]) -> io::Result<List> {
+        let parts: Option<Vec<_>> = chunks.iter().map(|hash| self.get(*hash)).collect();
+        codec::decode_large(&parts.ok_or_else(gone)?.concat()).map_err(io::Error::other)
+    }
+
+    fn unpack(&self, list: List) -> Result<Source, Failed> {
         let checkout = temporary_directory()?;
         // A build gets these files. The directory above stays closed to everybody but root.
         let root = checkout.path().join("files");
-        let List { entries, kind, origin, version } = self
-            .write(upload, &root)
-            .map_err(|error| Failed::error(format!("the upload cannot be unpacked: {error}")))?;
+        let List { entries, kind, origin, version } =
+            self.write(list, &root).map_err(not_unpacked)?;
         let path = entries
             .first()
             .filter(|_| kind == Kind::File)
@@ -175,12 +240,11 @@ impl Cache {
         })
     }
 
-    fn write(&self, upload: ChunkHash, root: &Path) -> io::Result<List> {
-        let get = |hash| {
-            self.get(hash)
-                .ok_or_else(|| io::Error::other("a part of it is gone; repeat this command"))
+    fn write(&self, mut list: List, root: &Path) -> io::Result<List> {
+        // The bounds go by the lengths in the list.
+        let get = |chunk: &ChunkRef| {
+            self.get(chunk.hash).filter(|bytes| bytes.len() == chunk.len as usize).ok_or_else(gone)
         };
-        let mut list: List = codec::decode_large(&get(upload)?).map_err(io::Error::other)?;
         // Links come last, and the deeper ones first, so that nothing is written through one.
         let is_link = |kind: &EntryKind| matches!(kind, EntryKind::Symlink { .. });
         list.entries.sort_by_key(|it| {
@@ -196,11 +260,19 @@ impl Cache {
                 EntryKind::Symlink { target } => symlink(target, path)?,
                 EntryKind::File { mode, chunks, .. } => {
                     let mut file = Access::Private.new_file(path)?;
-                    chunks.iter().try_for_each(|chunk| file.write_all(&get(chunk.hash)?))?;
+                    chunks.iter().try_for_each(|chunk| file.write_all(&get(chunk)?))?;
                     file.set_permissions(Permissions::from_mode(mode & 0o777))?;
                 }
             }
         }
         Ok(list)
     }
+}
+
+fn gone() -> io::Error {
+    io::Error::other("a part of it is gone; repeat this command")
+}
+
+fn not_unpacked(error: io::Error) -> Failed {
+    Failed::error(format!("the upload cannot be unpacked: {error}"))
 }

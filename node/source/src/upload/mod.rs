@@ -2,12 +2,15 @@
 //!
 //! The laptop sends the list of the files. The server answers with the chunks that its [`cache`] lacks, and gets those. The
 //! hash of the list names the upload. Nothing else changes on the server, so an upload can be cut off at any point.
+//! Over ssh, all of this is one stream. For the job of a key, each part is a signed call.
 
 pub mod cache;
 mod sender;
 
 use std::collections::BTreeSet;
 
+use baton_api::exit::Failed;
+use baton_api::view::bytes;
 use baton_protocol::artifact::header::ChunkRef;
 use baton_protocol::artifact::manifest::ManifestEntry;
 use baton_protocol::artifact::origin::Origin;
@@ -24,6 +27,10 @@ const MISSING: &str = "baton lacks ";
 
 /// Line of the server once it has all chunks.
 const RECEIVED: &str = "baton has all";
+
+/// Bounds of the sources that a key on another machine has built.
+const SOURCE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+const SOURCE_ENTRIES_MAX: usize = 200_000;
 
 /// Files of an upload.
 #[derive(Serialize, Deserialize)]
@@ -54,6 +61,20 @@ impl List {
             .copied()
             .filter(|it| seen.insert(*it))
             .collect()
+    }
+
+    fn check_for_key(&self) -> Result<(), Failed> {
+        if self.bytes() > SOURCE_BYTES_MAX || self.entries.len() > SOURCE_ENTRIES_MAX {
+            return Err(Failed::refused(format!(
+                "the sources have {} in {} files and directories, and a build on another machine takes at most {} in {SOURCE_ENTRIES_MAX}. Let git ignore what the build does not need",
+                bytes(self.bytes()),
+                self.entries.len(),
+                bytes(SOURCE_BYTES_MAX)
+            )));
+        }
+        (self.kind == Kind::Sources)
+            .then_some(())
+            .ok_or_else(|| Failed::refused("the upload has no sources"))
     }
 
     fn bytes(&self) -> u64 {

@@ -91,6 +91,19 @@ impl Upload {
         ChunkRef::of(&self.encoded).hash
     }
 
+    /// Returns the list of the files as chunks, for a build by a key.
+    ///
+    /// # Errors
+    /// The sources are too large for that.
+    pub fn list_for_key(&self) -> Result<Vec<&[u8]>, Failed> {
+        self.list.check_for_key().map(|()| self.encoded.chunks(Params::SMALL.max()).collect())
+    }
+
+    /// Returns each chunk of the files once.
+    pub fn chunks(&self) -> Vec<ChunkRef> {
+        self.list.chunks()
+    }
+
     /// Sends what the server lacks, and tells `progress` the bytes that are done, and all that are to be sent. Blocks.
     ///
     /// # Errors
@@ -127,7 +140,8 @@ impl Upload {
         Ok(Sent { new, all: self.list.bytes() })
     }
 
-    fn read(&self, chunk: &ChunkRef) -> io::Result<Vec<u8>> {
+    /// Reads a chunk from its file. Blocks.
+    pub fn read(&self, chunk: &ChunkRef) -> io::Result<Vec<u8>> {
         let (path, offset) = self.places.get(chunk).ok_or(io::ErrorKind::NotFound)?;
         let mut bytes = vec![0; chunk.len as usize];
         match File::open(path).and_then(|file| file.read_exact_at(&mut bytes, *offset)) {

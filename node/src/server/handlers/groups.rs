@@ -107,5 +107,5 @@ pub(crate) async fn output(
     Query(query): Query<OutputQuery>,
 ) -> Reply<OutputPage> {
     let (group, server): (GroupName, NodeName) = (parsed(&group)?, parsed(&server)?);
-    monitor.output_of(server, group, query).await.map(Json)
+    crate::monitor::output::page(&monitor.node, server, group, query, None).await.map(Json)
 }

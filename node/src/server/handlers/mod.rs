@@ -1,5 +1,6 @@
 //! Handlers of the API, and what they share.
 
+pub(crate) mod builds;
 pub(crate) mod events;
 pub(crate) mod groups;
 pub(crate) mod members;

@@ -225,7 +225,7 @@ pub(crate) async fn build_variables(
     };
     if let Some((name, _)) = variables.iter().find(|(_, (_, value))| value.is_none()) {
         return Err(Problem::refused(format!(
-            "the build needs the variable {name}, which this server cannot read: deploy on a server of {group}"
+            "the build needs the variable {name}, which the server that builds for {group} cannot read. For the reason: baton status"
         )));
     }
     let text = unit_file::variables(

@@ -93,7 +93,7 @@ pub async fn serve(
     let tls = config(seed).map_err(RemoteError::Certificate)?;
     let bound = TcpListener::bind(address).await;
     let bound = bound.map_err(|cause| RemoteError::Listen { address, cause })?;
-    let unknown = "a key from outside the mesh can only deploy; run other commands on a server";
+    let unknown = "a key from outside the mesh can only deploy, and finish that work; run other commands on a server";
     let router = routes::all().serve(node.clone(), unknown).layer(Extension(uploads));
     let router = router.layer(Extension(Limits::default()));
     let (strangers, callers) = (Places::new(STRANGERS_MAX), Mutex::default());

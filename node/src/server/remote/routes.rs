@@ -12,8 +12,9 @@ use baton_protocol::id::{GroupName, KeyId, ServiceName};
 use baton_protocol::limits::{COMMAND_BYTES_MAX, MANIFEST_BYTES_MAX};
 use baton_protocol::node::Operation;
 use baton_protocol::trust::certificate::Certificate;
-use baton_protocol::trust::credential::{Credential, Rights};
+use baton_protocol::trust::credential::Credential;
 
+use super::own_work;
 use super::turns::Turns;
 use super::upload::{Received, Uploads};
 use crate::driver::{NodeHandle, Seed};
@@ -49,7 +50,7 @@ pub(super) struct Caller {
     pub(super) key: KeyId,
 }
 
-type From = Extension<Caller>;
+pub(super) type From = Extension<Caller>;
 
 /// Limits of each key.
 #[derive(Clone, Debug, Default)]
@@ -68,6 +69,12 @@ pub(super) fn all() -> Calls<NodeHandle> {
         .add(routes::order_from_outside(), order)
         .add(routes::rollout(), rollout)
         .add(routes::sites(), sites)
+        .add(routes::past_rollouts(), own_work::past_rollouts)
+        .add(routes::draft_steering(), own_work::draft)
+        .add(routes::log_sources(), own_work::log_sources)
+        .add(routes::output_from_outside(), own_work::output)
+        .add(routes::builder(), own_work::builder)
+        .add(routes::call_builder(), own_work::call_builder)
 }
 
 /// Looks a key up. A daemon that has just started may not have applied the entry of a new key yet.
@@ -85,8 +92,8 @@ async fn credential_of(node: &NodeHandle, key: KeyId) -> Result<Option<Credentia
     }
 }
 
-/// Returns the rights of a caller.
-pub(super) async fn authorize(node: &NodeHandle, caller: Caller) -> Result<Rights, Problem> {
+/// Returns the valid credential of a caller.
+pub(super) async fn authorize(node: &NodeHandle, caller: Caller) -> Result<Credential, Problem> {
     let credential = credential_of(node, caller.key).await?.ok_or_else(|| {
         Problem::refused(
             "this mesh does not know the key; make one on the server that founded it: baton key new NAME --service \
@@ -100,12 +107,16 @@ pub(super) async fn authorize(node: &NodeHandle, caller: Caller) -> Result<Right
     if credential.expired_at(clock::wall()) {
         return Err(Problem::refused(format!("the key {name} has expired")));
     }
-    Ok(credential.rights)
+    Ok(credential)
 }
 
 /// Checks that the caller may deploy some service to a group.
-async fn check_group(node: &NodeHandle, caller: Caller, group: &GroupName) -> Result<(), Problem> {
-    let rights = authorize(node, caller).await?;
+pub(super) async fn check_group(
+    node: &NodeHandle,
+    caller: Caller,
+    group: &GroupName,
+) -> Result<(), Problem> {
+    let rights = authorize(node, caller).await?.rights;
     let may = rights.deployments.contains(group) || rights.groups.contains(group);
     may.then_some(()).ok_or_else(|| {
         Problem::refused(format!("the key may sign {rights}, and may not deploy to {group}"))
@@ -118,7 +129,7 @@ async fn check_service(
     caller: Caller,
     service: &ServiceName,
 ) -> Result<(), Problem> {
-    let rights = authorize(node, caller).await?;
+    let rights = authorize(node, caller).await?.rights;
     rights.services.contains(service).then_some(()).ok_or_else(|| {
         Problem::refused(format!("the key may sign {rights}, and no releases of {service}"))
     })
@@ -192,7 +203,7 @@ async fn import(node: NodeHandle, caller: Caller, received: Received) -> Reply<S
     let header = file.signed.header().map_err(Problem::refused)?;
     check_service(&node, caller, &header.service).await?;
     let source = received.path().to_owned();
-    let seed = Seed { source, service: None, version: None, origin: None, build: None };
+    let seed = Seed { source, service: None, version: None, origin: None, build: None, job: None };
     let seeded = releases::seed_and_register(&node, seed).await;
     seeded.map_err(|problem| received.without_path(problem))
 }
@@ -208,6 +219,12 @@ async fn plan(
     plan_of(&node, group, planned, None, false).await.map(Json)
 }
 
+/// Returns a number by which a draft differs from all others.
+pub(super) fn draft_number() -> Result<u64, Problem> {
+    let random = keys::random().map_err(Problem::busy)?;
+    Ok(random.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+}
+
 /// Drafts the order to deploy a release, for the other end to sign.
 async fn draft(
     State(node): Node,
@@ -216,8 +233,7 @@ async fn draft(
 ) -> Reply<Draft> {
     let DraftRequest { group, release: release_name, no_error_guard, person } = body;
     check_group(&node, caller, &group).await?;
-    let random = keys::random().map_err(Problem::busy)?;
-    let random = random.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    let random = draft_number()?;
     let drafted = look(&node, move |this, _| {
         let found = view::find_release(this, &group, &release_name);
         let found = found.ok_or_else(|| format!("{group} has no release {release_name}"))?;

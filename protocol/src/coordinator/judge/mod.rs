@@ -94,12 +94,8 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Judges a release whose next stage awaits an approval. That can take a night, in which the release has users.
     fn during_approval(self, progress: &mut RolloutProgress) -> Option<Decision> {
-        let awaits = matches!(
-            &self.rollout.phase,
-            RolloutPhase::Paused { reason, ordered: false, back: None } if is_approval(reason)
-        );
         let is_shared = self.evidence.outage(self.name).is_some_and(|it| it.is_recent(self.now));
-        if !awaits || is_shared || self.fleet.level() < Level::FOURTH {
+        if !self.rollout.awaits_approval() || is_shared || self.fleet.level() < Level::FOURTH {
             return None;
         }
         self.compare_requests(progress);
@@ -296,7 +292,7 @@ impl<'a> RolloutEvaluation<'a> {
         if self.is_blocked() {
             return Some(self.verdict(Verdict::Unblock));
         }
-        if self.rollout.promoted {
+        if self.rollout.promoted || self.rollout.approved {
             return Some(self.verdict(next));
         }
         let is_over = progress.soaked(self.now, self.rollout.stage, self.group.policy.soak);

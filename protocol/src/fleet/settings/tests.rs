@@ -278,7 +278,10 @@ fn a_key_that_is_copied_into_another_group_opens_nothing_there() {
 #[test]
 fn a_variable_needs_an_operator_of_the_group_who_may_release_its_service() {
     let mut mesh = Mesh::defined();
-    let rights = |services, groups, deployments| Rights { services, groups, deployments };
+    let rights = |services, groups, deployments| Rights {
+        groups,
+        ..Rights::deployer(services, deployments)
+    };
     for refused in [
         Rights::orders(Scope::All),
         rights(only("web"), Scope::nothing(), only("web")),

@@ -9,6 +9,7 @@ use crate::fleet::rollout::Rollout;
 use crate::fleet::settings::SettingsCommand;
 use crate::fleet::settings::definition::{Definition, DefinitionOrder};
 use crate::fleet::task::TaskOutcome;
+use crate::trust::credential::Permission;
 
 impl Mesh {
     pub(crate) fn at_sixth_level(count: u8) -> Self {
@@ -134,6 +135,18 @@ fn the_forms_of_the_sixth_level_are_pinned() {
     values.push(("ServiceSpec", codec::encode(&spec)));
     values.push(("Header", codec::encode(&mesh.fleet.releases()[&closing].header)));
     values.push(("Report", codec::encode(&report)));
+    let permissions = [
+        Permission::Rollback,
+        Permission::Promote,
+        Permission::Logs,
+        Permission::Build,
+        Permission::Dockerfile,
+    ]
+    .into();
+    values.push((
+        "Credential",
+        codec::encode(&test_signer().1.credential().with_permissions(permissions)),
+    ));
     assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::SIXTH));
     crate::golden::holds("sixth.txt", include_str!("../../../golden/sixth.txt"), &values);
 }

@@ -175,7 +175,7 @@ fn on_a_builder(engine: &str) {
     web1.put_file("/root/shop/baton.toml", lab["laptop"].output("cat ~ann/shop/baton.toml"));
     assert_has(
         &web1.shell("baton deploy shop --build -g web").code(2).stderr,
-        &["build1 builds for web"],
+        &["the project has no Dockerfile"],
     );
 
     // Ctrl-C

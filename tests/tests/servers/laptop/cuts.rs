@@ -95,9 +95,10 @@ fn a_connection_is_cut_in_the_upload_the_build_and_the_rollout_without_a_failed_
     };
     web1.output("touch /srv/hold");
     cut("v2", "^building$", "now");
-    web1.wait_for("! systemctl is-active baton-build@web && ! ls /var/tmp/baton-checkout-*/files");
+    web1.wait_for("! pgrep -f '^baton deploy'");
     serves("v1", "1");
-    web1.output("rm /srv/hold");
+    web1.output("systemctl is-active baton-build@web && rm /srv/hold");
+    lb1.wait_for("curl -sf web1:8000 web2:8000 | grep v2");
     assert_eq!(deploy(0).0, 0);
     serves("v2", "2");
 
@@ -107,13 +108,14 @@ fn a_connection_is_cut_in_the_upload_the_build_and_the_rollout_without_a_failed_
         let again = scope.spawn(|| {
             say(laptop, "rm /tmp/cut; set -o pipefail; baton deploy | tee /tmp/again", 0)
         });
-        laptop.wait_for("grep 'waits for an earlier command' /tmp/again");
+        laptop.wait_for("grep 'an earlier command has begun this build' /tmp/again");
         web1.output("rm /srv/hold");
         again.join().unwrap()
     });
-    assert!(
-        said.contains("was made of these files before") && !said.contains("building"),
-        "{said}"
+    assert_has(&said, &["done: 2 of 2"]);
+    assert_eq!(
+        web1.output("journalctl --sync; journalctl -t build -o cat | grep -cx building"),
+        "3"
     );
     serves("v3", "3");
 

@@ -135,6 +135,8 @@ fn servers_of_the_fifth_format_go_on_with_their_domain_runtime_and_key_for_ci() 
     web.output("baton release get wiki@w1 --to wiki && echo w2 >wiki/index.html");
     web.output("BATON_KEY=$(cat pipeline.key) baton --remote web1:7402 deploy ./wiki --version w2");
     assert_eq!(lab["lb1"].output(page), "w2");
+    let listed = web.shell("BATON_KEY=$(cat pipeline.key) baton --remote web1 rollout list");
+    assert!(listed.code(2).stderr.contains("lacks the right"));
 }
 
 #[test]

@@ -18,8 +18,12 @@ Puppet::Type.newtype(:baton_release) do
     validate { |value| raise ArgumentError, 'version must be a string: put it in quotes' unless value.is_a?(String) }
   end
 
+  newparam(:project) do
+    desc 'Checkout on this server, or repository such as `github:acme/shop@v42`. Its `[build]` runs if the version is new to the mesh.'
+  end
+
   newparam(:source) do
-    desc 'Directory on this server, or repository such as `github:acme/shop@v42`. Only a version that is new to the mesh needs it.'
+    desc 'Like `project`, but the files of a directory are released as they are.'
   end
 
   newparam(:service) do
@@ -36,5 +40,5 @@ Puppet::Type.newtype(:baton_release) do
 
   autorequire(:baton_member) { ['baton'] }
   autorequire(:baton_group) { [self[:group]] }
-  autorequire(:file) { [self[:source]].compact }
+  autorequire(:file) { [self[:project], self[:source]].compact }
 end

@@ -77,6 +77,7 @@ impl Mesh {
     /// Returns whether a server would take a release instead of building for a group.
     fn reuses(&self, server: u8, group: &GroupName, sources: u8, header: &Header) -> bool {
         let earlier = [EarlierBuild {
+            is_revoked: false,
             id: self.new,
             service: header.service.clone(),
             version: header.version.clone(),

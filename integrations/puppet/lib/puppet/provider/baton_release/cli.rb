@@ -11,6 +11,7 @@ Puppet::Type.type(:baton_release).provide(:cli) do
 
   def version=(version)
     release = BatonMesh::Release.new(resource[:group])
-    release.deploy(version, source: resource[:source], service: resource[:service], timeout: resource[:timeout])
+    inputs = { project: resource[:project], source: resource[:source], service: resource[:service] }
+    release.deploy(version, timeout: resource[:timeout], **inputs)
   end
 end

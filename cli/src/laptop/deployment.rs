@@ -1,0 +1,102 @@
+//! Deployment from a laptop: chooses the server, uploads the files, and passes Ctrl-C on to the job there.
+
+use std::os::unix::process::ExitStatusExt as _;
+
+use baton_api::exit::{Exit, Outcome};
+use baton_api::view::{PastRollout, Status};
+use baton_deploy::input::Input;
+use baton_protocol::id::{ChunkHash, GroupName, ServiceName, Version};
+use baton_protocol::trust::credential::{Rights, Scope};
+use baton_source::member::may_build;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::Laptop;
+use super::relay::Relay;
+use super::transfer::upload;
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::ssh::mesh::Step;
+use crate::ssh::{self, Remote};
+use crate::terminal::output::tell_line;
+use crate::views::lost_commit;
+
+/// Deployment or plan that a laptop passes on.
+pub struct Deployment<'a> {
+    pub input: &'a Input,
+    pub group: GroupOption,
+    pub service: Option<ServiceName>,
+    pub version: Option<&'a Version>,
+    /// Whether a `[build]` would run.
+    pub is_real: bool,
+}
+
+/// Runs the typed deployment on a server, after the upload of its files if it names any.
+pub async fn run(shared: &Shared, laptop: &Laptop, deployment: Deployment<'_>) -> Outcome {
+    let Deployment { input, group, service, version, is_real } = deployment;
+    let Input::Files(files) = input else { return Relay::typed()?.run(&laptop.enter()?).await };
+    let source = files.for_upload(&shared.caller(), version).await?;
+    let (mut server, builds) = (laptop.enter()?, is_real && may_build(&source));
+    let checkout = input.directory().filter(|_| source.origin.is_some());
+    // The command itself says what is wrong with the daemon or with the group.
+    if (builds || checkout.is_some())
+        && let Ok(status) = server.ask::<Status>("status", ssh::Input::Nothing)
+        && let Ok(group) = group.among_for(&status.groups, service.as_ref())
+    {
+        if let Some(checkout) = checkout
+            && let Ok(past) = server
+                .ask::<Vec<PastRollout>>(&format!("rollout list -g {group}"), ssh::Input::Nothing)
+        {
+            lost_commit::warn(checkout, &past);
+        }
+        if builds {
+            server = builder_of(laptop, &status, &group).unwrap_or(server);
+        }
+    }
+    let mut relay = upload(shared, &server, source)?;
+    relay.service = service;
+    let built = relay.upload.filter(|_| builds);
+    let status = relay.status(&server).await?;
+    // To the server, the end of `ssh` looks like a lost connection.
+    if let Some(upload) =
+        built.filter(|_| status.signal().is_some_and(|signal| signal != Signal::HUP.as_raw()))
+    {
+        cancel(&server, upload);
+    }
+    Ok(Exit::of(status))
+}
+
+/// Ends the job for an upload. The signal may have ended the shared connection, too.
+fn cancel(server: &Remote, upload: ChunkHash) {
+    let step = json!(Step::CancelBuild(upload)).to_string();
+    let take = |server: &Remote| match server.ask::<()>("setup-step", ssh::Input::Text(&step)) {
+        // An older baton knows no such step, and its build ends with the connection.
+        Err(failed) if failed.exit != Exit::Refused => Err(failed),
+        _ => Ok(()),
+    };
+    if let Err(failed) = take(server).or_else(|_| take(&Remote::open(server.login.clone())?)) {
+        tell_line(&format!("warning: the deployment may go on: {}", failed.message));
+    }
+}
+
+/// Logs in to another server that builds for a group, and can sign. Without such a login, the sources travel through the mesh.
+fn builder_of(laptop: &Laptop, status: &Status, group: &GroupName) -> Option<Remote> {
+    let (settings, here) = (&status.group(group)?.settings, status.node.as_ref()?);
+    if let Some(builder) = &settings.builder {
+        return (builder != here).then(|| Remote::open(laptop.login_of(builder)).ok()).flatten();
+    }
+    if laptop.is_named || settings.servers.contains(here) {
+        return None;
+    }
+    let may_release = |server: &Remote| {
+        let key = server.ask::<Option<(Value, Rights)>>(
+            "setup-step",
+            ssh::Input::Text(&json!(Step::OwnKey).to_string()),
+        );
+        key.is_ok_and(|key| key.is_some_and(|(_, rights)| rights != Rights::orders(Scope::All)))
+    };
+    let logins = settings.servers.iter().map(|name| laptop.login_of(name));
+    logins
+        .filter(|login| laptop.project.hosts().contains(&login.host.as_str()))
+        .find_map(|login| Remote::open(login).ok().filter(may_release))
+}

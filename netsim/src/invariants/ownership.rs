@@ -1,0 +1,38 @@
+//! Rule Own work: a key that may only deploy steers its own rollouts, and passes nothing but an awaited approval.
+
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::command::{Command, Order};
+use baton_protocol::fleet::rollout::RolloutPhase;
+use baton_protocol::fleet::signed_command::VerifiedCommand;
+
+/// Checks the change that a command has made.
+pub(super) fn check(
+    before: &Fleet,
+    after: &Fleet,
+    verified: &VerifiedCommand,
+) -> Result<(), String> {
+    let (Command::Steer { group, order, .. }, Some(key)) = (&verified.command, &verified.operator)
+    else {
+        return Ok(());
+    };
+    let [Some(old), Some(new)] =
+        [before, after].map(|fleet| fleet.groups().get(group)?.rollouts.last())
+    else {
+        return Ok(());
+    };
+    let is_allowed = match order {
+        // The simulated key is on one host.
+        _ if old.origin.0 != verified.by => false,
+        _ if matches!(old.phase, RolloutPhase::Paused { ordered: true, .. }) => false,
+        Order::Promote => old.awaits_approval() && !new.promoted && new.resumed == old.resumed,
+        Order::Abort | Order::Rollback => !old.is_back(),
+        Order::Pause | Order::Resume => false,
+    };
+    if is_allowed || old == new || key.rights.groups.contains(group) {
+        return Ok(());
+    }
+    Err(format!(
+        "rule Own work: a key that only deploys orders {order:?} while {} is {:?}",
+        old.id, old.phase
+    ))
+}

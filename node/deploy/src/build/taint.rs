@@ -1,0 +1,71 @@
+//! Keys whose builds have written to the caches of a group. Once one is revoked, no later build takes anything from there.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use baton_api::caller::Caller;
+use baton_api::exit::Failed;
+use baton_files::access::Access;
+use baton_files::file::replace_private;
+use baton_files::paths::INSTALLED;
+use baton_protocol::id::GroupName;
+use baton_protocol::trust::credential::Credential;
+
+use super::{command, installed};
+
+/// Place of one file for each group, beside the caches. It has a line for each key.
+const DIRECTORY: &str = "/var/cache/baton/+keys";
+
+/// State of the caches during a build.
+pub(super) struct Taint {
+    file: PathBuf,
+    valid: BTreeSet<String>,
+    /// Whether a revoked key has built here. The cache of an engine stays, so the build must not use it.
+    pub(super) is_revoked: bool,
+}
+
+impl Taint {
+    /// Records the key of a build that begins, and deletes the caches if an earlier one was revoked.
+    pub(super) async fn begin(
+        caller: &Caller,
+        group: &GroupName,
+        key: Option<&Credential>,
+    ) -> Result<Self, Failed> {
+        let file = Path::new(DIRECTORY).join(group.as_str());
+        let mut keys = match std::fs::read_to_string(&file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => BTreeSet::new(),
+            text => text.map_err(failed)?.lines().map(str::to_owned).collect(),
+        };
+        if key.is_some_and(|key| keys.insert(key.key.to_string())) {
+            store(&file, &keys)?;
+        }
+        let mut revoked = caller.client.credentials().await?;
+        revoked.retain(|known| known.is_revoked && keys.remove(&known.key));
+        if let Some(first) = revoked.first() {
+            caller.tell(|| {
+                format!(
+                    "the key {} has built here and was revoked, so this build uses no cache",
+                    first.name
+                )
+            });
+            let caches = [command::home_of(group), Path::new(INSTALLED).join(group.as_str())];
+            caches.iter().try_for_each(|cache| installed::remove(cache)).map_err(failed)?;
+        }
+        Ok(Self { file, valid: keys, is_revoked: !revoked.is_empty() })
+    }
+
+    /// Forgets the revoked keys, after a build that has succeeded.
+    pub(super) fn end(self) -> Result<(), Failed> {
+        if self.is_revoked { store(&self.file, &self.valid) } else { Ok(()) }
+    }
+}
+
+fn store(file: &Path, keys: &BTreeSet<String>) -> Result<(), Failed> {
+    let text = String::from_iter(keys.iter().map(|key| format!("{key}\n")));
+    Access::Private.directory(DIRECTORY).and_then(|()| replace_private(file, &text)).map_err(failed)
+}
+
+fn failed(error: io::Error) -> Failed {
+    Failed::error(format!("the caches of builds in /var/cache/baton: {error}"))
+}

@@ -1,0 +1,166 @@
+//! Orders about rollouts. On a server, its daemon signs them. Outside the mesh, the key signs what a server has drafted.
+
+use baton_protocol::artifact::header::Header;
+use baton_protocol::codec;
+use baton_protocol::fleet::command::{Command, Order};
+use baton_protocol::fleet::signed_command::{OutsideOrder, Statement};
+use baton_protocol::id::{GroupName, MeshId, ServiceName};
+use baton_protocol::trust::credential::KnownCredentials;
+use baton_protocol::trust::release::{self, TrustedRelease};
+
+use baton_api::caller::person;
+use baton_api::client::Client;
+use baton_api::exit::Failed;
+use baton_api::remote_request::{Draft, DraftRequest};
+use baton_api::request::{Accepted, DeployRequest, OrderRequest};
+
+/// Release to deploy.
+#[derive(Clone)]
+pub(crate) struct Chosen {
+    /// Id of the release, or its version if only that is known.
+    pub(crate) id: String,
+    /// Version of the release.
+    version: String,
+    /// Service of the release, if known.
+    service: Option<ServiceName>,
+}
+
+impl Chosen {
+    /// Returns the release with the header that this machine has signed. The server's answer says only under which id the mesh
+    /// knows it.
+    pub(crate) fn of(header: &Header, id: String) -> Self {
+        let (version, service) = (header.version.to_string(), Some(header.service.clone()));
+        Self { id, version, service }
+    }
+
+    /// Returns the release with this version or id.
+    pub(crate) fn named(name: &str) -> Self {
+        Self { id: name.to_owned(), version: name.to_owned(), service: None }
+    }
+}
+
+/// Starts the rollout of the `chosen` release.
+pub(crate) async fn deploy(
+    client: &Client,
+    request: DeployRequest,
+    chosen: &Chosen,
+) -> Result<Accepted, Failed> {
+    let Some(server) = client.remote() else { return client.deploy(&request).await };
+    let DeployRequest { group, release, no_error_guard, person, .. } = request;
+    let wish = DraftRequest { group, release, no_error_guard, person };
+    let draft = client.draft(&wish).await?;
+    check_draft(&draft, server.signer().credential().mesh, (&wish.group, no_error_guard), chosen)?;
+    client.order_from_outside(&OutsideOrder::sign(server.signer(), draft.statement)).await
+}
+
+/// Gives an order about the rollout under way.
+pub async fn steer(client: &Client, group: &GroupName, order: Order) -> Result<Accepted, Failed> {
+    let request = OrderRequest { order, person: person() };
+    let Some(server) = client.remote() else { return client.steer(group, &request).await };
+    let draft = client.draft_steering(group, &request).await?;
+    match codec::decode::<Statement>(&draft).map_err(Failed::error)?.command {
+        Command::Steer { group: named, order: drafted, .. }
+            if named == *group && drafted == order =>
+        {
+            client.order_from_outside(&OutsideOrder::sign(server.signer(), draft)).await
+        }
+        _ => Err(Failed::error(
+            "the server asks for a signature of another order; nothing was signed",
+        )),
+    }
+}
+
+/// Checks that the server has drafted an order to deploy this version to this group, before the key signs it. In a mesh, each version
+/// of a service belongs to one release.
+fn check_draft(
+    draft: &Draft,
+    mesh: MeshId,
+    (group, skips_guard): (&GroupName, bool),
+    wanted: &Chosen,
+) -> Result<(), Failed> {
+    let trusted = release::verify(&draft.release, mesh, &KnownCredentials::default());
+    let id = draft.release.id();
+    let is_wanted = trusted.is_ok_and(|TrustedRelease { header, .. }| {
+        let of_service = wanted.service.as_ref().is_none_or(|service| *service == header.service);
+        let is_named =
+            header.version.as_str() == wanted.version || id.to_string() == wanted.version;
+        of_service && is_named
+    });
+    let statement: Statement = codec::decode(&draft.statement).map_err(Failed::error)?;
+    match statement.command {
+        Command::CreateRollout(new)
+            if is_wanted
+                && new.group == *group
+                && new.release == id
+                && new.skips_guard == skips_guard
+                && !new.allow_downtime =>
+        {
+            Ok(())
+        }
+        _ => Err(Failed::error(
+            "the server asks for a signature of another deployment; nothing was signed",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use baton_host::store::{PackRequest, Store};
+    use baton_protocol::baton_toml::service::LEAST_FILE;
+    use baton_protocol::fleet::command::{Direction, NewRollout};
+    use baton_protocol::id::{Generation, LogIndex, NodeId, Sequence};
+    use baton_protocol::trust::credential::{Rights, Signer};
+    use baton_protocol::trust::key::SecretKey;
+
+    use super::*;
+
+    /// A compromised server must not get another order signed.
+    #[test]
+    fn only_the_expected_order_is_signed() {
+        let (data, source) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::fs::write(source.path().join("baton.toml"), LEAST_FILE).unwrap();
+        let request = PackRequest {
+            source: source.path().to_owned(),
+            service: None,
+            version: "v1".parse().unwrap(),
+            sequence: Sequence(1),
+            expires: None,
+            origin: None,
+            build: None,
+            except: Vec::new(),
+            known: Vec::new(),
+        };
+        let packed = Store::open(data.path()).unwrap().pack(&request, &|_| {}).unwrap();
+        let root = SecretKey::from_seed([1; 32]);
+        let (mesh, name) = (MeshId(root.public()), "ann".parse().unwrap());
+        let signer = Signer::appoint(&root, root.clone(), name, Rights::all(), None);
+        let release = signer.sign(&packed.header);
+        let draft = |command| {
+            let by = NodeId([2; 32]);
+            let statement = Statement { mesh, by, request: 1, after: LogIndex(1), command };
+            Draft { statement: codec::encode(&statement), release: release.clone() }
+        };
+        let (web, db): (GroupName, GroupName) = ("web".parse().unwrap(), "db".parse().unwrap());
+        let new = NewRollout {
+            group: web.clone(),
+            release: release.id(),
+            expected: Generation(1),
+            direction: Direction::Forward,
+            person: String::new(),
+            skips_guard: false,
+            allow_downtime: false,
+        };
+        let deploy = draft(Command::CreateRollout(new));
+        let v1 = Chosen::of(&packed.header, String::new());
+        assert!(check_draft(&deploy, mesh, (&web, false), &v1).is_ok());
+        assert!(check_draft(&deploy, mesh, (&db, false), &v1).is_err());
+        assert!(check_draft(&deploy, mesh, (&web, true), &v1).is_err());
+        assert!(check_draft(&deploy, MeshId([3; 32]), (&web, false), &v1).is_err());
+        let v2 = Chosen { version: "v2".to_owned(), ..v1.clone() };
+        assert!(check_draft(&deploy, mesh, (&web, false), &v2).is_err());
+        let other = Chosen { service: Some("other".parse().unwrap()), ..v1.clone() };
+        assert!(check_draft(&deploy, mesh, (&web, false), &other).is_err());
+        let remove = Command::Remove { node: NodeId([2; 32]), person: String::new() };
+        assert!(check_draft(&draft(remove), mesh, (&web, false), &v1).is_err());
+    }
+}

@@ -1,0 +1,304 @@
+//! Build jobs of this server. Each is a process with a directory in memory, through which commands and the daemon watch it.
+//!
+//! A lock tells whether a process lives, so nothing depends on how it has ended. A command on this server holds a lock on a file in
+//! `watchers`. A file there without a lock cancels the job. Only a command that has lost its connection removes its file.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant, SystemTime};
+
+use baton_api::build_job::{JobId, JobState, Line, Progress, Submission, Submitted};
+use baton_api::exit::{Exit, Failed};
+use baton_files::access::Access;
+use baton_files::file::replace_private;
+use baton_protocol::artifact::header::SignedHeader;
+use baton_protocol::id::{ChunkHash, GroupName, KeyId};
+use baton_protocol::trust::credential::Credential;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+const DIRECTORY: &str = "/run/baton-builds";
+
+/// Entries of a job's directory.
+const LOCK: &str = "lock";
+const SPEC: &str = "spec";
+const OUTPUT: &str = "output";
+const RESULT: &str = "result";
+const WATCHERS: &str = "watchers";
+const POLLED: &str = "polled";
+const UNSIGNED: &str = "unsigned";
+const SIGNED: &str = "signed";
+
+/// Jobs that run or wait: those of this server's own commands, those of all keys, and those of one key.
+const OWN_JOBS_MAX: usize = 16;
+const KEY_JOBS_MAX: usize = 16;
+const JOBS_PER_KEY: usize = 4;
+
+/// Ended jobs that stay, because a command may not have read the result yet.
+const ENDED_MAX: usize = 8;
+
+/// Output of one job, and the part of it in one answer. A line has at most six bytes for each of its characters.
+const OUTPUT_BYTES_MAX: u64 = 4 * 1024 * 1024;
+const PAGE_BYTES: u64 = 128 * 1024;
+const LINE_CHARS_MAX: usize = 16 * 1024;
+
+/// Silence after which the command of a key counts as gone, and the time that it has for a signature.
+const POLLS_WITHIN: Duration = Duration::from_secs(10);
+const SIGNS_WITHIN: Duration = Duration::from_secs(60);
+
+/// Pause between two looks at a job's files.
+pub const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Description of a job.
+#[derive(Serialize, Deserialize)]
+pub struct Spec {
+    /// Text that is the same for a repeated command, as long as builds get the same variables.
+    pub fingerprint: String,
+    /// Work to do.
+    pub task: Task,
+}
+
+/// Work of a job.
+#[derive(Serialize, Deserialize)]
+pub enum Task {
+    /// Build and roll out, with the key of this server.
+    Own {
+        /// Upload of a laptop from which the sources come.
+        upload: Option<ChunkHash>,
+        /// Deployment, as the command describes it to the job.
+        deployment: serde_json::Value,
+    },
+    /// Make a release for a key on another machine, which then gives the order.
+    ForKey(Credential, GroupName, Submission),
+}
+
+impl Task {
+    /// Returns the key on another machine that has submitted the job.
+    pub fn key(&self) -> Option<KeyId> {
+        match self {
+            Self::Own { .. } => None,
+            Self::ForKey(credential, ..) => Some(credential.key),
+        }
+    }
+}
+
+/// Job, which may have ended or be gone.
+#[derive(Clone, Copy, Debug)]
+pub struct Job(pub JobId);
+
+fn failed(error: io::Error) -> Failed {
+    Failed::error(format!("{DIRECTORY}: {error}"))
+}
+
+/// Returns whether a process holds the lock of a file; `None` if there is no such file.
+fn is_locked(path: &Path) -> Option<bool> {
+    Some(matches!(File::open(path).ok()?.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+fn entries(directory: impl AsRef<Path>) -> impl Iterator<Item = fs::DirEntry> {
+    fs::read_dir(directory).into_iter().flatten().flatten()
+}
+
+/// Returns all jobs.
+pub fn all() -> impl Iterator<Item = Job> {
+    entries(DIRECTORY).filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(Job))
+}
+
+/// Starts a job for the node with this data directory and socket, or finds the same one. An own job is canceled when the returned file
+/// is closed. Blocks.
+pub fn submit(spec: &Spec, node: (&Path, &Path)) -> Result<(Submitted, Option<File>), Failed> {
+    let lock = Access::Private
+        .directory(DIRECTORY)
+        .and_then(|()| File::open(DIRECTORY))
+        .map_err(failed)?;
+    lock.lock().map_err(failed)?;
+    let (running, mut ended): (Vec<_>, Vec<_>) = all().partition(|job| job.is_running());
+    ended.sort_by_cached_key(|job| job.modified(""));
+    for job in ended.iter().rev().skip(ENDED_MAX) {
+        fs::remove_dir_all(job.path("")).map_err(failed)?;
+    }
+    let key = spec.task.key();
+    let attach = |job: Job| key.is_none().then(|| job.attach()).transpose().map_err(failed);
+    let running = Vec::from_iter(running.into_iter().filter_map(|job| Some((job, job.spec()?))));
+    let own = Vec::from_iter(running.iter().filter(|(_, other)| other.task.key() == key));
+    if let Some((job, _)) =
+        own.iter().find(|(job, other)| other.fingerprint == spec.fingerprint && !job.is_canceled())
+    {
+        return Ok((Submitted { id: job.0, is_repeated: true }, attach(*job)?));
+    }
+    let of_keys = running.iter().filter(|(_, other)| other.task.key().is_some()).count();
+    let is_full = match key {
+        None => own.len() >= OWN_JOBS_MAX,
+        Some(_) => own.len() >= JOBS_PER_KEY || of_keys >= KEY_JOBS_MAX,
+    };
+    if is_full {
+        // A canceled pipeline leaves its job behind, and must not lock out the next ones.
+        if let Some((job, _)) = own.iter().find(|(job, _)| key.is_some() && !job.is_polled()) {
+            job.cancel()?;
+            return Err(Failed::error("an abandoned build of this key is being stopped"));
+        }
+        let message =
+            "too many builds are under way or waiting on this server; try again later".to_owned();
+        return Err(Failed { message, exit: Exit::Conflict });
+    }
+    let job = Job(getrandom::u32().map_err(Failed::error)?.into());
+    ["", WATCHERS]
+        .iter()
+        .try_for_each(|name| Access::Private.new_directory(job.path(name)))
+        .map_err(failed)?;
+    job.write(SPEC, spec)?;
+    job.note_poll()?;
+    let attached = attach(job)?;
+    job.start(node).map_err(failed)?;
+    Ok((Submitted { id: job.0, is_repeated: false }, attached))
+}
+
+impl Job {
+    fn path(self, name: &str) -> PathBuf {
+        Path::new(DIRECTORY).join(self.0.to_string()).join(name)
+    }
+
+    fn read<T: DeserializeOwned>(self, name: &str) -> Option<T> {
+        serde_json::from_slice(&fs::read(self.path(name)).ok()?).ok()
+    }
+
+    fn write(self, name: &str, value: &impl Serialize) -> Result<(), Failed> {
+        replace_private(&self.path(name), &serde_json::to_string(value).map_err(Failed::error)?)
+            .map_err(failed)
+    }
+
+    fn modified(self, name: &str) -> Option<SystemTime> {
+        self.path(name).metadata().ok()?.modified().ok()
+    }
+
+    fn start(self, (data_dir, socket): (&Path, &Path)) -> io::Result<()> {
+        Access::Private.file(self.path(OUTPUT))?;
+        let lock = Access::Private.file(self.path(LOCK))?;
+        lock.lock()?;
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("baton").args(["build-job", &self.0.to_string()]);
+        command.arg("--data-dir").arg(data_dir).arg("--socket").arg(socket);
+        // With a process group of its own, it gets no signal from a terminal.
+        command.stdin(lock).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+        let mut process = command.spawn()?;
+        std::thread::spawn(move || process.wait());
+        Ok(())
+    }
+
+    /// Returns the description.
+    pub fn spec(self) -> Option<Spec> {
+        self.read(SPEC)
+    }
+
+    fn is_running(self) -> bool {
+        is_locked(&self.path(LOCK)) == Some(true) && !self.path(RESULT).exists()
+    }
+
+    fn own_watcher(self) -> PathBuf {
+        self.path(WATCHERS).join(std::process::id().to_string())
+    }
+
+    fn attach(self) -> io::Result<File> {
+        let new = self.path("watcher");
+        let file = Access::Private.file(&new)?;
+        file.lock().and_then(|()| fs::rename(new, self.own_watcher())).map(|()| file)
+    }
+
+    /// Lets the job outlast this process, if that watches it.
+    pub fn detach(self) {
+        let _ = fs::remove_file(self.own_watcher());
+    }
+
+    /// Asks the job to end.
+    pub fn cancel(self) -> Result<(), Failed> {
+        Access::Private.write(self.path(WATCHERS).join("canceled"), "").map_err(failed)
+    }
+
+    /// Returns whether the job is to end.
+    pub fn is_canceled(self) -> bool {
+        let is_left = |path: PathBuf| is_locked(&path) == Some(false) && path.exists();
+        entries(self.path(WATCHERS)).any(|entry| is_left(entry.path()))
+    }
+
+    /// Adds a line to the output, which `kind` marks.
+    pub fn print(self, kind: fn(String) -> Line, text: &str) -> io::Result<()> {
+        let mut file = Access::Private.log_file(self.path(OUTPUT))?;
+        let room = OUTPUT_BYTES_MAX.saturating_sub(file.metadata()?.len());
+        if room == 0 {
+            return Ok(());
+        }
+        let encoded = |line| serde_json::to_string(&line).map(|line| line + "\n");
+        let mut lines = encoded(kind(text.chars().take(LINE_CHARS_MAX).collect()))?;
+        if lines.len() as u64 >= room {
+            lines += &encoded(Line::Error(
+                "the output is too long, and only baton logs shows the rest".to_owned(),
+            ))?;
+        }
+        file.write_all(lines.as_bytes())
+    }
+
+    /// Records the end of the job.
+    pub fn end(self, result: Result<String, Failed>) -> Result<(), Failed> {
+        self.write(RESULT, &result.map_or_else(JobState::Failed, JobState::Done))
+    }
+
+    /// Returns the output from an offset on, and the state after it.
+    pub fn progress(self, from: u64) -> Result<Progress, Failed> {
+        let killed = || {
+            JobState::Failed(Failed::error(
+                "the build's job was killed; run the same command again",
+            ))
+        };
+        // The state comes first, so that no line is written between the last page and the result.
+        let state = match self.is_running() {
+            true => self.read(UNSIGNED).map_or(JobState::Running, JobState::AwaitsSignature),
+            false => self.read(RESULT).unwrap_or_else(killed),
+        };
+        let (mut file, mut page) = (File::open(self.path(OUTPUT)).map_err(failed)?, Vec::new());
+        file.seek(SeekFrom::Start(from))
+            .and_then(|_| file.take(PAGE_BYTES).read_to_end(&mut page))
+            .map_err(failed)?;
+        let whole =
+            page.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
+        Ok(Progress {
+            lines: whole.clone().filter_map(|line| serde_json::from_slice(line).ok()).collect(),
+            next: from + whole.map(|line| line.len() as u64).sum::<u64>(),
+            state: if (page.len() as u64) < PAGE_BYTES { state } else { JobState::Running },
+        })
+    }
+
+    /// Records that the command of the job's key is there.
+    pub fn note_poll(self) -> Result<(), Failed> {
+        Access::Private.write(self.path(POLLED), "\n").map_err(failed)
+    }
+
+    /// Returns whether the command of the job's key is there.
+    pub fn is_polled(self) -> bool {
+        self.modified(POLLED).is_some_and(|at| at.elapsed().unwrap_or_default() < POLLS_WITHIN)
+    }
+
+    /// Takes a signature of the job's key.
+    pub fn sign(self, header: &SignedHeader) -> Result<(), Failed> {
+        self.write(SIGNED, header)
+    }
+
+    /// Asks the job's key to sign a header. Returns `None` if its command is gone. Blocks.
+    pub fn await_signature(self, header: &SignedHeader) -> Option<SignedHeader> {
+        self.write(UNSIGNED, header).ok()?;
+        let (begun, mut signed) = (Instant::now(), None);
+        while signed.is_none()
+            && self.is_running()
+            && self.is_polled()
+            && begun.elapsed() < SIGNS_WITHIN
+        {
+            std::thread::sleep(LOOK_EVERY);
+            signed =
+                self.read::<SignedHeader>(SIGNED).filter(|signed| signed.bytes == header.bytes);
+        }
+        let _ = fs::remove_file(self.path(UNSIGNED));
+        signed
+    }
+}

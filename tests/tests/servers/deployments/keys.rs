@@ -1,0 +1,87 @@
+//! Jobs of a key: lost connections, Ctrl-C, and revocation.
+
+use baton_tests::lab::System;
+use baton_tests::lab::laptop::LAPTOP;
+
+use super::{READY, commit, open_witness, with_key};
+use crate::groups::{from_laptop, typed};
+use crate::laptop::assert_has;
+
+/// Project whose build waits while the server has the file `/srv/hold`. Its page lists all builds that its cache has seen.
+const RELEASE: &str = r#"service = "shop"
+build.command = ["sh", "-ec", "cat source >>~/builds; for i in $(seq 1200); do test -e /srv/hold || break; sleep 0.1; done; xargs <~/builds >index.html"]
+run.command = ["busybox", "httpd", "-f", "-p", "${port}"]
+"#;
+
+#[test]
+fn a_job_outlasts_its_connection_and_ends_with_ctrl_c_or_with_its_key() {
+    let Some(lab) = from_laptop(System::Usual, &[]) else { return };
+    let (laptop, web2) = (&lab[LAPTOP], &lab["web2"]);
+    laptop.put_in_project("baton.toml", &[RELEASE, READY].concat());
+    open_witness(&lab);
+    typed(
+        &lab,
+        "git init -q && baton group create web --servers web2 --port 8000 && baton group set web --min-healthy 1s --allow-downtime",
+        0,
+    );
+    typed(
+        &lab,
+        "for name in robot next; do baton key new $name --service shop --deploy web >~/$name.key; done",
+        0,
+    );
+    let deploy = format!("{} deploy", with_key("robot"));
+    let page = || web2.output("curl -sf localhost:8000");
+    let begin = |source: &str| {
+        web2.output("touch /srv/hold");
+        let line = format!("{} && echo $$ >~/pid && exec env {deploy}", commit(source));
+        let command = laptop.typing(&line).spawn().unwrap();
+        web2.wait_for(&format!("grep -qx {source} /var/cache/baton/web/builds"));
+        command
+    };
+    let no_build = "! systemctl is-active baton-build@web && ! ls /var/tmp/baton-checkout-*";
+
+    // The runner is lost, and the build ends without it. Another deployment does not wait for it.
+    let mut command = begin("one");
+    laptop.output("kill -KILL $(cat ~ann/pid)");
+    command.wait().unwrap();
+    web2.output("rm /srv/hold");
+    typed(&lab, &format!("{} && baton deploy && git checkout -q HEAD~", commit("two")), 0);
+    assert_eq!(page(), "one two");
+    assert_has(
+        &typed(&lab, &deploy, 0),
+        &["an earlier command has begun this build", "done: 1 of 1"],
+    );
+    assert_eq!(page(), "one");
+    assert_has(&typed(&lab, "baton audit | tail -n 4", 0), &["robot"]);
+
+    // The command outlasts a restart of both daemons on its way.
+    let mut command = begin("three");
+    lab["lb1"].output("systemctl restart baton");
+    web2.output("systemctl restart baton");
+    web2.wait_for("baton status | grep '3 connected' && rm /srv/hold");
+    assert!(command.wait().unwrap().success());
+    assert_eq!(page(), "one two three");
+
+    let mut command = begin("canceled");
+    laptop.output("kill -INT $(cat ~ann/pid)");
+    assert!(!command.wait().unwrap().success());
+    web2.wait_for(no_build);
+
+    web2.output("rm /srv/hold");
+    typed(
+        &lab,
+        "git reset -q --hard HEAD~ && cp -r . ~/other && cd ~/other && sed -i s/shop/bank/ baton.toml",
+        0,
+    );
+    assert_has(&typed(&lab, &format!("cd ~/other && {deploy}"), 2), &["not of bank"]);
+
+    let mut command = begin("revoked");
+    typed(&lab, "baton key remove robot", 0);
+    assert!(!command.wait().unwrap().success());
+    web2.wait_for(no_build);
+    web2.output("rm /srv/hold");
+    assert_has(&typed(&lab, "baton rollback", 2), &["revoked"]);
+    // Neither the key's release of this commit nor its cache is used again.
+    typed(&lab, &format!("git reset -q --hard HEAD~ && {} deploy", with_key("next")), 0);
+    assert_eq!(page(), "three");
+}
