@@ -230,6 +230,7 @@ if [ "$BATON_APPROVAL" = promote ]; then promote; else deploy; fi
 case $(field version) in "$version"-build[0-9]*) version=$(field version) ;; esac
 previous=$(field previous)
 reason=$(field reason)
+[ "$(field phase)" != aborted ] || : "${reason:=The rollout was aborted.}"
 servers="$(field arrived) of $(field total) servers"
 rollout=$(field id)
 # Last error message, for results without an answer in JSON. That of a failed build quotes the errors of other programs.

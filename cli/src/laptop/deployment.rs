@@ -50,7 +50,7 @@ pub async fn run(shared: &Shared, laptop: &Laptop, deployment: Deployment<'_>) -
             lost_commit::warn(checkout, &past);
         }
         if builds {
-            server = builder_of(laptop, &status, &group).unwrap_or(server);
+            server = builder_of(laptop, &status, &group).filter(|builder| !builder.is_stopped).unwrap_or(server);
         }
     }
     let mut relay = upload(shared, &server, source)?;
@@ -59,7 +59,7 @@ pub async fn run(shared: &Shared, laptop: &Laptop, deployment: Deployment<'_>) -
     let status = relay.status(&server).await?;
     // To the server, the end of `ssh` looks like a lost connection.
     if let Some(upload) =
-        built.filter(|_| status.signal().is_some_and(|signal| signal != Signal::HUP.as_raw()))
+        built.filter(|_| status.signal().is_some_and(|signal| [Signal::INT, Signal::TERM].map(Signal::as_raw).contains(&signal)))
     {
         cancel(&server, upload);
     }

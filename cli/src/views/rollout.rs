@@ -383,7 +383,9 @@ pub async fn follow(
     let words = format!(
         "the rollout is in progress. To wait for its end: baton rollout show -g {group} --wait"
     );
-    done(format, json!({"rollout": started.rollout, "group": group}), &words);
+    let which = baton_api::request::Which { id: started.rollout.clone() };
+    let version = caller.client.rollout(group, &which).await.ok().map(|rollout| rollout.version);
+    done(format, json!({"rollout": started.rollout, "group": group, "version": version}), &words);
     Ok(Exit::Done)
 }
 

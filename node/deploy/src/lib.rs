@@ -3,7 +3,7 @@
 //! ssh, `--remote` and `follow` all take the way of [`begin`]. They differ only in the key that signs.
 //!
 //! * [`input`]: what is deployed; [`plan`]: what that would do; `release`: makes the release, by [`seeding`]; [`orders`]: start and steer the rollout; [`wait`]: follows it
-//! * `omissions`: files of the source that the service will not see; `queue`: waits for other rollouts; `repetition`: recognizes a repeated command
+//! * `omissions`: files of the source that the service will not see; `turn`, `queue`: wait for other builds, and for other rollouts; `repetition`: recognizes a repeated command
 //! * [`build`]: runs the `[build]` of a source; [`job`]: lets that outlast the command, on the right server
 //! * [`remote`]: finished files from a machine outside the mesh, which has [`signed`] them itself; [`follow`]: deploys each push
 
@@ -21,6 +21,7 @@ pub mod remote;
 mod repetition;
 pub mod seeding;
 pub mod signed;
+mod turn;
 pub mod wait;
 
 use std::time::Duration;
@@ -163,7 +164,7 @@ async fn roll_out(
 /// Prints the plan for a release of the mesh, and starts its rollout.
 async fn order(caller: &Caller, request: &Request, release: &Chosen) -> Result<Accepted, Failed> {
     let (group, direction) = (&request.group, request.direction);
-    let mut plan = plan::for_request(caller, request, Some(&release.id)).await?;
+    let mut plan = plan::for_request(caller, request, Some(&release.id)).await?.for_release(release.traits);
     let repeated =
         repetition::rollout_of(caller, &plan).await.filter(|_| direction != Direction::Once);
     repetition::check_retry(repeated.as_ref(), &plan)?;

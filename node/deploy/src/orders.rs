@@ -9,6 +9,7 @@ use baton_protocol::trust::credential::KnownCredentials;
 use baton_protocol::trust::release::{self, TrustedRelease};
 
 use baton_api::caller::person;
+use baton_api::view::ReleaseTraits;
 use baton_api::client::Client;
 use baton_api::exit::Failed;
 use baton_api::remote_request::{Draft, DraftRequest};
@@ -23,6 +24,8 @@ pub(crate) struct Chosen {
     version: String,
     /// Service of the release, if known.
     service: Option<ServiceName>,
+    /// Facts that the plan of a server without the files would lack.
+    pub(crate) traits: Option<ReleaseTraits>,
 }
 
 impl Chosen {
@@ -30,12 +33,12 @@ impl Chosen {
     /// knows it.
     pub(crate) fn of(header: &Header, id: String) -> Self {
         let (version, service) = (header.version.to_string(), Some(header.service.clone()));
-        Self { id, version, service }
+        Self { id, version, service, traits: None }
     }
 
     /// Returns the release with this version or id.
     pub(crate) fn named(name: &str) -> Self {
-        Self { id: name.to_owned(), version: name.to_owned(), service: None }
+        Self { id: name.to_owned(), version: name.to_owned(), service: None, traits: None }
     }
 }
 

@@ -12,7 +12,8 @@ use baton_protocol::trust::credential::Credential;
 use baton_source::Source;
 
 use crate::build::{self, Built, Wanted};
-use crate::repetition::{Preflight, Turn};
+use crate::repetition::Preflight;
+use crate::turn::Turn;
 use crate::{Request, omissions, seeding};
 
 /// Time for which finished files wait for the command of their key, and the times that it may be lost again while they are packed.
@@ -61,6 +62,9 @@ pub(crate) async fn make(
     let release = match built {
         Built::Release(release) => release,
         Built::Files(files) => {
+if let Some(turn) = turn.as_ref().filter(|_| files.record.is_some()) {
+turn.check_overtaken(caller, &request.group).await?;
+}
             omissions::tell(caller, &request.group, &files.path, false);
             let seed = SeedRequest {
                 source: files.path.clone(),

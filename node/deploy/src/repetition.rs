@@ -2,100 +2,18 @@
 //! because its server has not noticed the loss. The second one watches the same [job](crate::job), or takes its release. The log then decides whether
 //! the second order follows the rollout or tries it again: see [`baton_protocol::fleet::repetition`].
 
-use std::fs::{self, File};
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
-
 use baton_protocol::fleet::command::Direction;
-use baton_protocol::id::{ChunkHash, Version};
+use baton_protocol::id::Version;
 
 use super::{Request, plan, seeding};
 use crate::build;
 use baton_api::caller::Caller;
-use baton_api::exit::{Exit, Failed};
+use baton_api::exit::Failed;
 use baton_api::request::{Accepted, Which};
 use baton_api::view::{Plan, RolloutView};
-use baton_files::access::Access;
-use baton_files::file::replace_private;
 use baton_host::store::ReleaseFile;
 use baton_service::adopted::changes;
-use baton_source::upload::cache::Cache;
 use baton_source::{Source, definition};
-
-/// Longest wait for the build of an earlier command.
-const WAITS_FOR: Duration = Duration::from_secs(3600);
-
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-
-/// Right to build for a group, or to make a release of an upload. One process on a server has it at a time.
-pub(super) struct Turn {
-    _lock: File,
-    /// File with the `wish` of the group's last upload, and the id of its release.
-    note: PathBuf,
-    /// Text that is the same for commands that ask for the same release, while builds get the same variables.
-    wish: Option<String>,
-}
-
-impl Turn {
-    /// Waits for the turn.
-    pub(super) async fn take(
-        caller: &Caller,
-        request: &Request,
-        upload: Option<ChunkHash>,
-    ) -> Result<Self, Failed> {
-        let Request { group, service, version, .. } = request;
-        let (directory, begun) = (Cache::here()?.directory, Instant::now());
-        let lock =
-            Access::Private.file(directory.join(format!("{group}.lock"))).map_err(Failed::error)?;
-        let mut is_told = false;
-        while lock.try_lock().is_err() || build::is_under_way(group) {
-            if begun.elapsed() >= WAITS_FOR {
-                return Err(Failed {
-                    message: format!(
-                        "another release for {group} is still being made on this server"
-                    ),
-                    exit: Exit::Conflict,
-                });
-            }
-            if !std::mem::replace(&mut is_told, true) {
-                caller.tell(|| {
-                    format!("waits for an earlier command, which is making a release for {group}")
-                });
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-        let variables = caller.client.builds(&group).await?.variables;
-        let wish = upload.map(|upload| {
-            serde_json::to_string(&(upload.to_string(), service, version, variables))
-        });
-        let wish = wish.transpose().map_err(Failed::error)?;
-        Ok(Self { _lock: lock, note: directory.join(format!("{group}.last")), wish })
-    }
-
-    /// Returns the release that an earlier command has made of the same files, unless its service has a newer one.
-    pub(super) async fn earlier_release(&self, caller: &Caller) -> Result<Option<String>, Failed> {
-        let Some(wish) = &self.wish else { return Ok(None) };
-        let (note, all) =
-            (fs::read_to_string(&self.note).unwrap_or_default(), caller.client.releases().await?);
-        let found = all
-            .iter()
-            .find(|it| it.registered && it.staged_here && note.strip_prefix(wish) == Some(&it.id));
-        let Some(release) = found.filter(|found| {
-            all.iter().all(|it| it.service != found.service || it.sequence <= found.sequence)
-        }) else {
-            return Ok(None);
-        };
-        caller.tell(|| format!("release {} {} was made of these files before; to make another one, choose a new --version", release.service, release.version));
-        Ok(Some(release.id.clone()))
-    }
-
-    /// Records the release of the upload, and lets the next command go on.
-    pub(super) fn end(self, release: &str) -> Result<(), Failed> {
-        let Some(wish) = &self.wish else { return Ok(()) };
-        replace_private(&self.note, &format!("{wish}{release}"))
-            .map_err(|error| Failed::error(format!("{}: {error}", self.note.display())))
-    }
-}
 
 /// Check before the long steps, which refuses what would be refused for any release.
 pub(crate) struct Preflight {

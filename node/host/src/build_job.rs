@@ -129,17 +129,21 @@ pub fn submit(spec: &Spec, node: (&Path, &Path)) -> Result<(Submitted, Option<Fi
     {
         return Ok((Submitted { id: job.0, is_repeated: true }, attach(*job)?));
     }
+    // A killed pipeline leaves its job behind, which must not hold up the next one.
+    for (job, other) in &own {
+        if let (Task::ForKey(_, group, _), Task::ForKey(_, new, _)) = (&other.task, &spec.task)
+            && group == new
+            && !job.is_polled()
+        {
+            job.cancel()?;
+        }
+    }
     let of_keys = running.iter().filter(|(_, other)| other.task.key().is_some()).count();
     let is_full = match key {
         None => own.len() >= OWN_JOBS_MAX,
         Some(_) => own.len() >= JOBS_PER_KEY || of_keys >= KEY_JOBS_MAX,
     };
     if is_full {
-        // A canceled pipeline leaves its job behind, and must not lock out the next ones.
-        if let Some((job, _)) = own.iter().find(|(job, _)| key.is_some() && !job.is_polled()) {
-            job.cancel()?;
-            return Err(Failed::error("an abandoned build of this key is being stopped"));
-        }
         let message =
             "too many builds are under way or waiting on this server; try again later".to_owned();
         return Err(Failed { message, exit: Exit::Conflict });
@@ -234,7 +238,7 @@ impl Job {
         let mut lines = encoded(kind(text.chars().take(LINE_CHARS_MAX).collect()))?;
         if lines.len() as u64 >= room {
             lines += &encoded(Line::Error(
-                "the output is too long, and only baton logs shows the rest".to_owned(),
+                "the output is too long, and its rest is left out".to_owned(),
             ))?;
         }
         file.write_all(lines.as_bytes())

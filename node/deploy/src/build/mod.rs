@@ -238,6 +238,18 @@ fn check_key(
     }
 }
 
+/// Refuses a build that would get the variables of another service, and whose release the group would not take.
+async fn check_service(caller: &Caller, group: &GroupName, service: &ServiceName) -> Result<(), Failed> {
+    let status = caller.client.status().await?;
+    match status.group(group).and_then(|group| group.service.as_ref()) {
+        Some(own) if own != service.as_str() => Err(Failed::refused(format!(
+            "{group} runs another service than {service}: {own}. Give this project a group of its own: baton group create NAME --servers SERVER,… --port PORT. \
+             Or, to replace {own}: baton group set {group} --service {service}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the hash of the files that a build would get. Blocks.
 pub(crate) fn hash_of(source: &Source) -> Result<ChunkHash, Failed> {
     Ok(sources::hash(&source.path)?.with(&definition_of(source)?.0))
@@ -255,6 +267,7 @@ async fn make(
     let (group, checkout, tools) = (&record.group, &source.path, &file.runtime.tools);
     let directory = caller.client.build_directory(&group).await?;
     check_key(caller, key, (group, service), &build.recipe)?;
+    check_service(caller, group, service).await?;
     needs::check(caller, group, file, build).await?;
     let mut guard = Guard::start(group, checkout)?;
     let taint = Taint::begin(caller, group, key).await?;

@@ -9,7 +9,8 @@ use baton_api::build_job::{
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::Accepted;
-use baton_api::view::bytes;
+use baton_api::view::{ReleaseTraits, bytes};
+use baton_source::definition::spec_of;
 use baton_host::clock;
 use baton_protocol::artifact::build::number_of;
 use baton_protocol::artifact::header::{ChunkRef, SignedHeader};
@@ -49,6 +50,7 @@ pub(super) async fn deploy(
     let (link, mut job) = (Link { caller, signer, builder, request }, None);
     let steps = async {
         let version = request.version.clone().or_else(|| source.version.clone());
+let traits = spec_of(&source.path).as_ref().map(ReleaseTraits::of);
         let submission = Submission {
             list: caller.await_step("uploading", link.upload(source)).await?,
             service: request.service.clone(),
@@ -58,9 +60,9 @@ pub(super) async fn deploy(
         };
         let submitted: Submitted = link.call(&Step::Submit(submission)).await?;
         job = Some(submitted.id);
-        let release = link.watch(submitted, version.as_ref()).await?;
-        job = None;
-        roll_out(caller, request, &Chosen::named(&release)).await
+        let mut release = Chosen::named(&link.watch(submitted, version.as_ref()).await?);
+(job, release.traits) = (None, traits);
+        roll_out(caller, request, &release).await
     };
     let failed = tokio::select! {
         biased;

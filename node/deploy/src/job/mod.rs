@@ -104,11 +104,20 @@ pub(crate) async fn from_outside(
     source.origin =
         source.origin.take().or_else(|| request.version.as_ref().and_then(|_| ci::origin()));
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failed::error)?;
-    let stop = async move {
-        interrupt.recv().await;
-        canceled()
+    let mut terminate = signal(SignalKind::terminate()).map_err(Failed::error)?;
+    let stop = async {
+        tokio::select! {
+            _ = interrupt.recv() => canceled(),
+            _ = terminate.recv() => canceled(),
+        }
     };
-    delegation::deploy(caller, (signer, &builder), request, source, stop).await
+    let accepted = delegation::deploy(caller, (signer, &builder), request, source, stop).await;
+    // A signal that was caught once no longer ends the process by itself.
+    tokio::spawn(async move {
+        terminate.recv().await;
+        std::process::exit(128 + SignalKind::terminate().as_raw_value());
+    });
+    accepted
 }
 
 fn canceled() -> Failed {

@@ -62,15 +62,17 @@ fn a_job_outlasts_its_connection_and_ends_with_ctrl_c_or_with_its_key() {
     assert!(command.wait().unwrap().success());
     assert_eq!(page(), "one two three");
 
-    let mut command = begin("canceled");
-    laptop.output("kill -INT $(cat ~ann/pid)");
-    assert!(!command.wait().unwrap().success());
-    web2.wait_for(no_build);
+    for signal in ["INT", "TERM"] {
+        let mut command = begin(signal);
+        laptop.output(&format!("kill -{signal} $(cat ~ann/pid)"));
+        assert!(!command.wait().unwrap().success());
+        web2.wait_for(no_build);
+    }
 
     web2.output("rm /srv/hold");
     typed(
         &lab,
-        "git reset -q --hard HEAD~ && cp -r . ~/other && cd ~/other && sed -i s/shop/bank/ baton.toml",
+        "git reset -q --hard HEAD~2 && cp -r . ~/other && cd ~/other && sed -i s/shop/bank/ baton.toml",
         0,
     );
     assert_has(&typed(&lab, &format!("cd ~/other && {deploy}"), 2), &["not of bank"]);
@@ -84,4 +86,11 @@ fn a_job_outlasts_its_connection_and_ends_with_ctrl_c_or_with_its_key() {
     // Neither the key's release of this commit nor its cache is used again.
     typed(&lab, &format!("git reset -q --hard HEAD~ && {} deploy", with_key("next")), 0);
     assert_eq!(page(), "three");
+
+    // A hotfix overtakes a build, by another server.
+    typed(&lab, "cp ~/next.key ~/robot.key && mkdir ~/fix && cp baton.toml ~/fix && echo fix >~/fix/index.html", 0);
+    let mut command = begin("slow");
+    typed(&lab, "baton deploy ~/fix", 0);
+    web2.output("rm /srv/hold");
+    assert_eq!((command.wait().unwrap().code(), page()), (Some(5), "fix".to_owned()));
 }

@@ -9,13 +9,26 @@ use super::{
     NINETY_DAYS, PAIRS, assert_has, deploy, follow, serial, start, through, typed, wait_for,
 };
 
+/// At a reload, nginx sends GOAWAY on a connection whose request it has not read. Browsers repeat that request (RFC 9113, 8.7), and
+/// curl 7.88 does not. Any other error counts.
+const ASK: &str = r#"ask() {
+  log=$(mktemp)
+  for attempt in 1 2 3; do
+    answers=$("$@" -v 2>"$log")
+    unread=$(grep -A 2 'GOAWAY, error=0,' "$log" | grep -c '^curl: (16)')
+    [ "$unread" != 0 ] && [ "$unread" = "$(grep -c '^curl:' "$log")" ] || break
+  done
+  echo "$answers"; grep '^curl:' "$log"; rm "$log"
+}
+"#;
+
 /// Users who send GET and POST to each of these balancers, for five minutes at most.
 fn start_users(lab: &Lab, balancers: &[&str]) {
     let lines = balancers.iter().map(|it| {
         let curl = format!("{}?[1-3] --cacert {ROOT} -w '\\n'", through(&lab[*it]));
-        format!("(until [ -e /tmp/stop ]; do {curl}; {curl} -d abc; sleep 0.2; done >>/tmp/answers.{it} 2>&1) &\n")
+        format!("(until [ -e /tmp/stop ]; do ask {curl}; ask {curl} -d abc; sleep 0.2; done >>/tmp/answers.{it} 2>&1) &\n")
     });
-    lab[LAPTOP].put_file("/tmp/users", String::from_iter(lines) + "wait");
+    lab[LAPTOP].put_file("/tmp/users", [ASK, &String::from_iter(lines), "wait"].concat());
     lab[LAPTOP].output("rm -f /tmp/stop /tmp/answers.* && systemd-run --collect --unit=users -p RuntimeMaxSec=300 sh /tmp/users");
     lab[LAPTOP].wait_for("grep -q shop /tmp/answers.*");
 }
