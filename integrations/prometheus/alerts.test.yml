@@ -97,6 +97,22 @@ tests:
             exp_annotations:
               summary: "Servers of acme whose maintenance has failed: 1"
               description: "They stay out of service until a person returns them. On any server: baton status"
+  - name: a problem that two voters know, in a mesh of two servers
+    interval: 1m
+    input_series:
+      - { series: 'baton_problem{mesh="acme", instance="a", kind="site", severity="critical", group="web"}', values: 1x5 }
+      - { series: 'baton_problem{mesh="acme", instance="b", kind="site", severity="critical", group="web"}', values: 1x5 }
+      - { series: 'baton_problem{mesh="acme", instance="a", kind="voters", severity="warning"}', values: 1x5 }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: BatonProblem, exp_alerts: [] }
+      - eval_time: 3m
+        alertname: BatonProblem
+        exp_alerts:
+          - exp_labels: { mesh: acme, kind: site, severity: critical, group: web }
+            exp_annotations:
+              summary: "acme has a problem of the kind site"
+              description: "For its description and its fix, on any server: baton status"
+
   - name: a disk that is nearly full
     interval: 1m
     input_series:

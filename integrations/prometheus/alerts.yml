@@ -2,6 +2,14 @@
 groups:
   - name: baton
     rules:
+      # The kinds that are left out have alerts below, or are a choice, as a mesh of two servers is.
+      - alert: BatonProblem
+        expr: max by (mesh, kind, severity, group, server) (baton_problem{kind!~"alarm|maintenance|notifications|quorum|rollout|service|silent|voters"}) > 0
+        for: 2m
+        annotations:
+          summary: "{{ $labels.mesh }} has a problem of the kind {{ $labels.kind }}"
+          description: "For its description and its fix, on any server: baton status"
+
       - alert: BatonDaemonDown
         expr: up{job="baton"} == 0
         for: 5m

@@ -11,8 +11,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::driver::{self, NodeError};
-use crate::monitor::notifications::Notifier;
-use crate::monitor::{Monitor, metrics, queries};
+use crate::monitor::{Board, Monitor, metrics, queries};
 use crate::reload::{Load, Reloader};
 use crate::server::access::{self, Access};
 use crate::server::remote::{self, RemoteError};
@@ -62,10 +61,10 @@ pub async fn run(mut config: Config, load: Load) -> Result<(), DaemonError> {
     let socket = config.api_socket.clone();
     let (remote_listen, data_dir) = (config.remote_listen, config.data_dir.clone());
     let monitoring = config.monitoring.clone();
-    let notifier = Notifier::new(&config);
-    let answerer = queries::answerer(config.clone(), notifier.clone());
+    let board = Board::new(&config);
+    let answerer = queries::answerer(config.clone(), Arc::clone(&board));
     let (handle, node) = driver::start(config, ShimProgram::default(), answerer).await?;
-    let monitor = Monitor::start(handle.clone(), notifier, monitoring.lost_after);
+    let monitor = Monitor::start(handle.clone(), board, &present);
     tokio::spawn(crate::own_nginx::follow(handle.clone(), Arc::clone(&present)));
     tokio::spawn(crate::old_sites::report(handle.clone(), Arc::clone(&present)));
     let reloader = Reloader { load, present, node: handle.clone() };

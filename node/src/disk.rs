@@ -18,6 +18,8 @@ use redb::{
 };
 use tokio::sync::mpsc;
 
+use crate::reserve::Reserve;
+
 const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 
 /// File in the data directory with the small durable state: the log, and what must survive a crash.
@@ -69,6 +71,10 @@ pub(crate) struct Room {
 }
 
 impl Room {
+    pub(crate) fn reserve(&self) -> Reserve {
+        Reserve::of(&self.directory)
+    }
+
     /// Says what is full, while the state cannot be written.
     pub(crate) fn shortage(&self) -> Option<String> {
         self.is_lacking.load(Ordering::Relaxed).then(|| {
@@ -219,12 +225,17 @@ impl Writer {
                 if !is_full(&error) || synced.is_closed() {
                     return tracing::error!(%error, "the state cannot be written");
                 }
+                if self.room.reserve().release() {
+                    continue;
+                }
                 self.room.is_lacking.store(true, Ordering::Relaxed);
                 std::thread::sleep(TRY_EVERY);
             }
             if self.room.is_lacking.swap(false, Ordering::Relaxed) {
                 tracing::info!("the disk has room again");
             }
+            // The node acts on what it has stored, and that needs room, too.
+            self.room.reserve().make_room();
             for batch in waiting.drain(..) {
                 let _ = synced.send(batch.token);
             }

@@ -13,6 +13,7 @@ pub mod net;
 mod old_sites;
 mod own_nginx;
 pub mod reload;
+mod reserve;
 pub mod server;
 pub mod succession;
 pub mod web;

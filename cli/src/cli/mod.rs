@@ -52,7 +52,11 @@ enum Command {
     /// Example:  baton plan ./build -g web
     Plan(deploy::Arguments),
     /// Show whether all is well, what runs where, what is happening, and what to do.
-    Status,
+    Status {
+        /// End with exit code 4 if there is a problem.
+        #[arg(long)]
+        check: bool,
+    },
     Logs(logs::Arguments),
     Restart(restart::Arguments),
     /// Set, import or list the variables and secrets of a group.
@@ -64,7 +68,7 @@ enum Command {
     Return(drain::ReturnArguments),
     /// Find common mistakes, each with the command that corrects it.
     ///
-    /// Checks all that `baton status` does, and also ports, clocks, disks and the load balancer. Ends with exit code 0 if all
+    /// Makes all checks of `baton status` anew. On a laptop, it also asks for each site by its public name. Ends with exit code 0 if all
     /// is well, and 4 if a person should act.
     Doctor,
     Top(top::Arguments),
@@ -212,6 +216,9 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
     if !baton_host::kernel::CAN_SERVE {
         command.check_without_daemon(&shared)?;
     }
+    if let Some(laptop) = &shared.laptop {
+        relay::set_reader(laptop.reader(&shared));
+    }
     let entered = match (&shared.laptop, place) {
         (Some(laptop), Place::AnyServer(feed)) => {
             Some((Relay::typed()?.with_input(feed), laptop.enter()?))
@@ -311,7 +318,7 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
             baton_deploy::job::work(shared.caller(), id).await.map(|()| Exit::Done)
         }
         Command::Releases => release::run(shared, release::Command::List).await,
-        Command::Status => status::run(shared).await,
+        Command::Status { check } => status::run(shared, check).await,
         Command::Doctor => doctor::run(shared).await,
         Command::Audit => audit::run(shared).await,
         Command::Top(_) => top::run(shared).await,

@@ -117,6 +117,7 @@ impl Command {
             | Self::Group(group::Command::Create(_))
             | Self::Adopt(_)
             | Self::Upgrade(_)
+            | Self::Doctor
             | Self::Web(_) => Divided(Needs::Node),
 
             Self::Guard(_) => NamedServer(Feed::Own),
@@ -165,11 +166,10 @@ impl Command {
             | Self::Release(release::Command::List)
             | Self::Releases
             | Self::Rollback(_)
-            | Self::Status
+            | Self::Status { .. }
             | Self::Restart(_)
             | Self::Drain(_)
             | Self::Return(_)
-            | Self::Doctor
             | Self::Top(_)
             | Self::Rollout(_)
             | Self::Group(

@@ -1,18 +1,51 @@
 //! `baton doctor`: finds common mistakes, and names the command that corrects each.
 
-use baton_api::exit::{Exit, Outcome};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::finding::FindingKind;
 use baton_api::view::SiteView;
-use baton_node::monitor::rules::{self, Examination, Finding};
+use baton_node::monitor::rules::{self, Examination, WordedFinding};
 
+use crate::laptop::relay::{self, Relay};
+use crate::laptop::{Laptop, outside};
 use crate::options::shared::Shared;
+use crate::ssh::Input;
 use crate::terminal::output::show;
 
 /// Checks this server, and with the help of the others the whole mesh.
 pub async fn run(shared: &Shared) -> Outcome {
-    let report = rules::examine(&shared.caller()).await?;
-
+    let report = match &shared.laptop {
+        Some(laptop) => examine_from(laptop).await?,
+        None => rules::examine(&shared.caller(), relay::reader()).await?,
+    };
     show(shared.output, &report, in_words);
     Ok(if report.well { Exit::Done } else { Exit::Paused })
+}
+
+/// Lets a server examine the mesh, and asks for each site from here.
+async fn examine_from(laptop: &Laptop) -> Result<Examination, Failed> {
+    let server = laptop.enter()?;
+    let ended = server
+        .run(&format!("exec {}", Relay::new(["doctor", "--output=json"]).line()), Input::Nothing)?;
+    let mut report: Examination =
+        serde_json::from_str(&ended.stdout).map_err(|_| ended.failure(&server.host))?;
+    let pages = Vec::from_iter(
+        report
+            .sites
+            .iter()
+            .filter_map(|(group, views)| Some((group.clone(), outside::address_of(views)?))),
+    );
+    for outcome in futures::future::join_all(Vec::from_iter(
+        pages.iter().map(|(group, page)| outside::ask(group, page)),
+    ))
+    .await
+    {
+        match outcome {
+            outside::Outcome::Answered => {}
+            outside::Outcome::Broken(finding) => report.add(vec![finding], relay::reader()),
+            outside::Outcome::Unknown(remark) => report.advice.push(remark),
+        }
+    }
+    Ok(report)
 }
 
 fn in_words(report: &Examination) -> String {
@@ -21,20 +54,47 @@ fn in_words(report: &Examination) -> String {
         false => "all is well, as far as baton can see".to_owned(),
     });
     let advice = report.advice.iter().map(|it| format!("good to know: {it}"));
-    let is_told = |site: &&SiteView| {
-        let mut findings = report.findings.iter();
-        site.problem
-            .as_ref()
-            .is_some_and(|problem| findings.any(|it| it.problem.ends_with(problem)))
-    };
-    let sites = report
-        .sites
-        .values()
-        .flat_map(|sites| SiteView::texts(sites.iter().filter(|it| !is_told(it))));
+    let sites = report.sites.iter().flat_map(|(group, views)| {
+        let has_problem = report.findings.iter().any(|finding| {
+            finding.check == FindingKind::Site.check() && finding.subject.as_ref() == Some(group)
+        });
+        SiteView::texts(views.iter().filter(|view| !has_problem || !view.missing.is_empty()))
+    });
     sites
-        .chain(report.findings.iter().map(Finding::to_text))
+        .chain(report.findings.iter().map(WordedFinding::to_text))
         .chain(verdict)
         .chain(advice)
         .collect::<Vec<_>>()
         .join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use baton_api::fix::Fix;
+    use clap::Parser as _;
+
+    use crate::cli::Cli;
+
+    #[test]
+    fn each_kind_of_fix_is_a_command_that_baton_takes() {
+        let examples = [
+            ("{group}", "web"),
+            ("{server}", "web1"),
+            ("{version}", "v1"),
+            ("{permit}", "p26.0"),
+            ("{source}", "github:acme/shop#main"),
+        ];
+        for template in Fix::TEMPLATES.iter().filter_map(|template| template.strip_prefix("baton "))
+        {
+            let line = examples
+                .iter()
+                .fold(template.to_owned(), |line, (name, value)| line.replace(name, value));
+            assert!(!line.contains('{'), "{template} has no example");
+            for program in ["baton", "baton --mesh staging --ssh web1"] {
+                if let Err(error) = Cli::try_parse_from(format!("{program} {line}").split(' ')) {
+                    panic!("{line}: {error}");
+                }
+            }
+        }
+    }
 }

@@ -7,11 +7,13 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::finding::Finding;
 use baton_api::view::{GroupView, Level, Notice, Overview, ServiceState, local_time, span};
 use baton_api::wall_clock::since_1970;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
 
+use crate::laptop::relay;
 use crate::options::shared::Shared;
 use crate::terminal::output::{Format, in_one_line, or_dash, print_line, show};
 use crate::views::groups::groups_table;
@@ -19,11 +21,14 @@ use crate::views::groups::groups_table;
 /// Number of servers in one state that are named. Further ones are counted.
 const NAMED_MAX: usize = 6;
 
-pub async fn run(shared: &Shared) -> Outcome {
+pub async fn run(shared: &Shared, check: bool) -> Outcome {
     let explain = |failed| with_config_error(shared, failed);
-    match shared.output {
+    let status = match shared.output {
         Format::Json => {
-            show(Format::Json, &shared.client().status().await.map_err(explain)?, |_| String::new())
+            let mut status = shared.client().status().await.map_err(explain)?;
+            status.word_problems(relay::reader());
+            show(Format::Json, &status, |_| String::new());
+            status
         }
         Format::Text => {
             let mut overview = shared.client().overview().await.map_err(explain)?;
@@ -33,9 +38,11 @@ pub async fn run(shared: &Shared) -> Outcome {
             );
             overview.status.notices.extend(unshared.into_iter().chain(deployers));
             print_line(&in_words(&overview));
+            overview.status
         }
-    }
-    Ok(Exit::Done)
+    };
+    let has_problem = status.notices_of(Level::Problem).next().is_some();
+    Ok(if check && has_problem { Exit::Paused } else { Exit::Done })
 }
 
 /// Asks the servers whether they share their users' files. A daemon does that only on demand, because it writes a file.
@@ -84,17 +91,37 @@ fn in_words(overview: &Overview) -> String {
     );
     let places: String = it.groups.iter().map(|group| places(overview, group)).collect();
     let verdict = match it.notices_of(Level::Problem).next() {
-        None => format!("{} (to check disks, clocks and ports, too: baton doctor)", it.verdict()),
+        None => format!("{} (to check everything anew: baton doctor)", it.verdict()),
         Some(_) => it.verdict(),
     };
     let mut parts = vec![verdict, mesh, groups_table(&it.groups) + &places];
     // Problems come last, where the eye is after a long output.
     for (level, heading) in Level::HEADINGS.into_iter().rev() {
-        let lines: String =
-            it.notices_of(level).map(|text| format!("\n  {}", in_one_line(text))).collect();
+        let lines: String = match level {
+            Level::Problem if !it.problems.is_empty() => {
+                it.problems.iter().map(problem_lines).collect()
+            }
+            _ => it.notices_of(level).map(|text| format!("\n  {}", in_one_line(text))).collect(),
+        };
         parts.extend((!lines.is_empty()).then(|| format!("{heading}{lines}")));
     }
     parts.join("\n\n")
+}
+
+/// Returns a problem so that each command ends a line, and its age from a minute on.
+fn problem_lines(problem: &Finding) -> String {
+    let age = problem
+        .since
+        .map(|since| since_1970().as_secs().saturating_sub(since))
+        .filter(|seconds| *seconds >= 60);
+    let lines = problem
+        .lines(relay::reader())
+        .into_iter()
+        .chain(age.map(|seconds| format!("First seen {} ago", span(seconds))));
+    format!(
+        "\n  {}",
+        Vec::from_iter(lines.map(|line| in_one_line(&line).into_owned())).join("\n    ")
+    )
 }
 
 /// Says which servers of a group run which version, and since when.
@@ -147,6 +174,7 @@ mod tests {
         assert!(said.starts_with("2 problems need you\n"), "{said}");
         assert!(said.contains("while web1 is down") && said.contains("--witness"), "{said}");
         let end = "\nweb: v1 on web1; down: web2\n\n\
+                   Good to know\n  baton has no good answer from the site of web\n\n\
                    What is happening\n  web: this server follows main of shop; commit 1 waits until api runs it\n\n\
                    What needs you\n";
         assert!(said.contains(end), "{said}");

@@ -11,9 +11,9 @@ use baton_source::member::may_build;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::Laptop;
-use super::relay::Relay;
+use super::relay::{self, Relay};
 use super::transfer::upload;
+use super::{Laptop, outside};
 use crate::options::group::GroupOption;
 use crate::options::shared::Shared;
 use crate::ssh::mesh::Step;
@@ -34,14 +34,21 @@ pub struct Deployment<'a> {
 /// Runs the typed deployment on a server, after the upload of its files if it names any.
 pub async fn run(shared: &Shared, laptop: &Laptop, deployment: Deployment<'_>) -> Outcome {
     let Deployment { input, group, service, version, is_real } = deployment;
-    let Input::Files(files) = input else { return Relay::typed()?.run(&laptop.enter()?).await };
+    let Input::Files(files) = input else {
+        let server = laptop.enter()?;
+        let exit = Relay::typed()?.run(&server).await?;
+        if is_real && exit == Exit::Done {
+            ask_from_outside(&server, &group, service.as_ref()).await;
+        }
+        return Ok(exit);
+    };
     let source = files.for_upload(&shared.caller(), version).await?;
     let (mut server, builds) = (laptop.enter()?, is_real && may_build(&source));
     let checkout = input.directory().filter(|_| source.origin.is_some());
     // The command itself says what is wrong with the daemon or with the group.
     if (builds || checkout.is_some())
         && let Ok(status) = server.ask::<Status>("status", ssh::Input::Nothing)
-        && let Ok(group) = group.among_for(&status.groups, service.as_ref())
+        && let Ok(group) = group.clone().among_for(&status.groups, service.as_ref())
     {
         if let Some(checkout) = checkout
             && let Ok(past) = server
@@ -50,20 +57,41 @@ pub async fn run(shared: &Shared, laptop: &Laptop, deployment: Deployment<'_>) -
             lost_commit::warn(checkout, &past);
         }
         if builds {
-            server = builder_of(laptop, &status, &group).filter(|builder| !builder.is_stopped).unwrap_or(server);
+            server = builder_of(laptop, &status, &group)
+                .filter(|builder| !builder.is_stopped)
+                .unwrap_or(server);
         }
     }
     let mut relay = upload(shared, &server, source)?;
-    relay.service = service;
+    relay.service.clone_from(&service);
     let built = relay.upload.filter(|_| builds);
     let status = relay.status(&server).await?;
     // To the server, the end of `ssh` looks like a lost connection.
-    if let Some(upload) =
-        built.filter(|_| status.signal().is_some_and(|signal| [Signal::INT, Signal::TERM].map(Signal::as_raw).contains(&signal)))
-    {
+    if let Some(upload) = built.filter(|_| {
+        status
+            .signal()
+            .is_some_and(|signal| [Signal::INT, Signal::TERM].map(Signal::as_raw).contains(&signal))
+    }) {
         cancel(&server, upload);
     }
+    if is_real && status.success() {
+        ask_from_outside(&server, &group, service.as_ref()).await;
+    }
     Ok(Exit::of(status))
+}
+
+/// Warns if users do not get the site. The deployment is done all the same.
+async fn ask_from_outside(server: &Remote, group: &GroupOption, service: Option<&ServiceName>) {
+    let Ok(status) = server.ask::<Status>("status", ssh::Input::Nothing) else { return };
+    let Ok(group) = group.clone().among_for(&status.groups, service) else { return };
+    let Some(page) = outside::address_in(&status, &group) else { return };
+    match outside::ask(group.as_str(), &page).await {
+        outside::Outcome::Answered => {}
+        outside::Outcome::Broken(finding) => {
+            tell_line(&format!("warning: {}", finding.lines(relay::reader()).join("\n")))
+        }
+        outside::Outcome::Unknown(remark) => tell_line(&remark),
+    }
 }
 
 /// Ends the job for an upload. The signal may have ended the shared connection, too.

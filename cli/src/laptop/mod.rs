@@ -1,9 +1,10 @@
 //! Commands on a machine outside the mesh. They run on a server, over one ssh connection.
 //!
-//! * [`projects`]: the servers that this machine remembers
+//! * [`projects`]: the servers that this machine remembers; [`outside`]: a site as this machine gets it
 //! * [`relay`]: a command on the server, from both sides; [`transfer`]: files to the server and back; [`deployment`]: both together
 
 pub mod deployment;
+pub mod outside;
 pub mod projects;
 pub mod relay;
 pub mod transfer;
@@ -11,12 +12,16 @@ pub mod transfer;
 use std::path::PathBuf;
 
 use baton_api::exit::Failed;
+use baton_api::fix::{Reader, Route};
 use projects::Project;
 
 use crate::options::shared::Shared;
 use crate::ssh::Remote;
 use crate::ssh::login::Login;
 use crate::terminal::output::tell_line;
+
+/// Logins that a relayed command is told of. They are part of its command line.
+const ROUTES_MAX: usize = 64;
 
 /// Servers through which a command reaches its mesh.
 #[derive(Clone, Debug)]
@@ -114,6 +119,36 @@ impl Laptop {
                 Vec::from_iter(all.iter().map(|it| format!("baton --ssh {} …", it.host)))
                     .join(" or ")
             ))),
+        }
+    }
+
+    /// Returns how a person at this machine reaches the mesh and its servers.
+    pub fn reader(&self, shared: &Shared) -> Reader {
+        let mesh = Vec::from_iter(
+            shared.mesh.iter().flat_map(|name| ["--mesh".to_owned(), name.to_string()]),
+        );
+        let through =
+            |hosts: &str| [mesh.clone(), vec!["--ssh".to_owned(), hosts.to_owned()]].concat();
+        let entries = self.project.entries.iter().map(|login| (self.project.name_of(login), login));
+        let logins =
+            entries.chain(self.project.logins.iter().map(|(name, login)| (name.as_str(), login)));
+        let routes = logins.take(ROUTES_MAX).map(|(name, login)| {
+            (
+                name.to_owned(),
+                Route {
+                    options: through(&login.host),
+                    ssh: [login.options(), vec![login.destination.clone()]].concat(),
+                },
+            )
+        });
+        Reader {
+            servers: routes.collect(),
+            options: if self.is_named {
+                through(&self.project.hosts().join(","))
+            } else {
+                mesh.clone()
+            },
+            user: Some(self.login_of("").destination),
         }
     }
 

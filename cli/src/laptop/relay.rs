@@ -6,8 +6,10 @@ use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Child, ExitStatus};
+use std::sync::OnceLock;
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::fix::Reader;
 use baton_protocol::id::{ChunkHash, ServiceName};
 use baton_source::definition::service_of;
 use baton_source::git::Repository;
@@ -22,6 +24,26 @@ const RELAYED: &str = "BATON_RELAYED";
 
 /// Variable with the service that a relayed command is about, by which the server finds the group.
 const SERVICE: &str = "BATON_RELAYED_SERVICE";
+
+/// Variable with the [`Reader`] of a relayed command, as JSON.
+const READER: &str = "BATON_RELAYED_READER";
+
+static OWN_READER: OnceLock<Reader> = OnceLock::new();
+
+/// Returns the place of the person who has typed this command.
+pub fn reader() -> &'static Reader {
+    OWN_READER.get_or_init(|| {
+        std::env::var(READER)
+            .ok()
+            .and_then(|text| serde_json::from_str(&text).ok())
+            .unwrap_or_default()
+    })
+}
+
+/// Says that the person is at this laptop.
+pub fn set_reader(reader: Reader) {
+    OWN_READER.get_or_init(|| reader);
+}
 
 /// Command to run on a server.
 pub struct Relay {
@@ -103,7 +125,8 @@ impl Relay {
     pub fn line(&self) -> String {
         let words = String::from_iter(self.words.iter().map(|it| format!(" {}", quoted_bytes(it))));
         format!(
-            "env {SERVICE}={} {RELAYED}={} baton{words}",
+            "env {READER}={} {SERVICE}={} {RELAYED}={} baton{words}",
+            quoted(&serde_json::to_string(reader()).unwrap_or_default()),
             quoted(self.service.as_ref().map_or("", ServiceName::as_str)),
             self.upload.map(|it| it.to_string()).unwrap_or_default()
         )

@@ -8,7 +8,7 @@ use baton_api::systemctl::{DAEMON_UNIT, systemctl};
 use baton_api::view::{NodeView, Status};
 use baton_backup::import;
 use baton_host::keys;
-use baton_node::monitor::rules::{Finding, Observations, connections};
+use baton_node::monitor::rules::{Observations, WordedFinding, connections};
 use baton_protocol::id::{ChunkHash, GroupName, KeyId, KeyName, NodeName};
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::Rights;
@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
 use super::{Input, Remote};
+use crate::laptop::relay;
 use crate::options::shared::Shared;
 use crate::provision::succession::{Succession, make_room};
 
@@ -178,7 +179,10 @@ async fn complete(shared: &Shared) -> Result<Status, Failed> {
             return Ok(seen.status);
         }
         if Instant::now() >= until {
-            let findings: Vec<_> = findings.iter().map(Finding::to_text).collect();
+            let findings: Vec<_> = findings
+                .iter()
+                .map(|finding| WordedFinding::new(finding, relay::reader()).to_text())
+                .collect();
             return Err(Failed::error(format!(
                 "{}\nThen check again: baton doctor",
                 findings.join("\n")

@@ -25,7 +25,11 @@ pub fn groups_table(groups: &[GroupView]) -> String {
         vec![
             group.name.clone(),
             versions(group),
-            format!("{}/{}", or_unknown(group.serving), group.members),
+            format!(
+                "{}/{}",
+                or_unknown(group.serving.map(|proven| group.members.min(proven + group.settling))),
+                group.members
+            ),
             group.max_unavailable.clone(),
             limit,
             joined_or_dash(&group.quarantined),

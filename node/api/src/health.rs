@@ -58,6 +58,47 @@ pub struct NodeHealth {
     /// Problems in the `env_file` and the `env_command` of each group.
     #[serde(default)]
     pub variables: BTreeMap<GroupName, Vec<VariablesProblem>>,
+    /// Disks on which baton, the services or the balancer write.
+    #[serde(default)]
+    pub disks: Vec<Disk>,
+    /// Whether the node cannot write its state for lack of room.
+    #[serde(default)]
+    pub lacks_room: bool,
+    /// Reasons why this node may not take part in some groups of its configuration.
+    #[serde(default)]
+    pub refused_groups: Vec<String>,
+    /// Whether the package's timer for reboots is enabled.
+    #[serde(default)]
+    pub reboots_by_timer: bool,
+    /// Groups whose unit of `baton follow` does not run.
+    #[serde(default)]
+    pub stopped_followers: Vec<GroupName>,
+    /// Groups whose release has turned the visit off.
+    #[serde(default)]
+    pub unvisited: Vec<GroupName>,
+    /// Last fault that nginx has logged for each group within two minutes.
+    #[serde(default)]
+    pub nginx_faults: BTreeMap<GroupName, String>,
+    /// Error of each destination to which this node fails to send notifications.
+    #[serde(default)]
+    pub notification_errors: BTreeMap<String, String>,
+}
+
+/// File system of a server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Disk {
+    /// Mount point.
+    pub path: String,
+    /// Whether the data directory lies there.
+    pub has_data: bool,
+    /// Size in bytes.
+    pub bytes: u64,
+    /// Bytes that any user may still write.
+    pub free_bytes: u64,
+    /// Number of files that it can hold; 0 if it has no such limit.
+    pub inodes: u64,
+    /// Number of files that can still be made.
+    pub free_inodes: u64,
 }
 
 /// Line of a file with variables that the service does not get as it is written.
@@ -202,4 +243,26 @@ pub struct FollowerState {
     pub waits: Option<String>,
     /// Reason why the latest push cannot be deployed, in one line. All members can read it, so it has no output of a build.
     pub obstacle: Option<String>,
+    /// Whether pushes have waited for another group for half an hour.
+    #[serde(default)]
+    pub is_held_up: bool,
+    /// Source and options with which another server would follow the same, without any credentials.
+    #[serde(default)]
+    pub arguments: Vec<String>,
+}
+
+/// Follower whose server has left the mesh, so that no other one deploys its group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LostFollower {
+    /// Name of that server.
+    pub server: String,
+    /// Last state.
+    pub state: FollowerState,
+    /// Server with a key that could follow instead.
+    pub successor: Option<String>,
+}
+
+/// Returns the name of the unit of a follower. No group has an @ in its name, so no service has this unit.
+pub fn follower_unit(group: &GroupName) -> String {
+    format!("baton-follow@{group}.service")
 }

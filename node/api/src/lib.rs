@@ -4,7 +4,7 @@
 //!
 //! * `routes`: the table of all calls; [`client`]: makes them
 //! * [`request`], [`remote_request`], [`build_job`]: their bodies; [`problem`]: their errors
-//! * [`view`], [`health`], [`monitoring`], [`export`], [`environment`], [`output`]: their answers
+//! * [`view`], [`health`], [`monitoring`], [`export`], [`environment`], [`output`]: their answers; [`finding`], [`fix`]: the list of problems
 //! * [`caller`], [`exit`], [`text`], [`wall_clock`]: what the work of every command needs; [`systemctl`], [`http_client`]: calls to systemd and to the web
 
 pub mod balancer_kind;
@@ -15,7 +15,9 @@ mod command_names;
 pub mod environment;
 pub mod exit;
 pub mod export;
+pub mod finding;
 mod first_forms;
+pub mod fix;
 pub mod health;
 pub mod http_client;
 pub mod monitoring;

@@ -28,10 +28,10 @@ pub enum Question {
 }
 
 impl Question {
-    /// Decodes a question that another node has sent, and answers it if this node leads.
-    pub fn answer(text: &[u8], this: &Node, now: Instant) -> Option<Vec<u8>> {
-        let question = serde_json::from_slice(text).ok().filter(|_| this.leads())?;
-        let answer = match question {
+    /// Answers another node, if this one leads.
+    pub fn answer(self, this: &Node, now: Instant) -> Option<Vec<u8>> {
+        let answer = match self {
+            _ if !this.leads() => return None,
             Self::Status => serde_json::to_vec(&view::status(this, now)),
             Self::Rollout(group, id) => serde_json::to_vec(&view::rollout(this, now, &group, id)),
             Self::Maintenance => serde_json::to_vec(&view::maintenance(this, now)),

@@ -164,7 +164,8 @@ async fn roll_out(
 /// Prints the plan for a release of the mesh, and starts its rollout.
 async fn order(caller: &Caller, request: &Request, release: &Chosen) -> Result<Accepted, Failed> {
     let (group, direction) = (&request.group, request.direction);
-    let mut plan = plan::for_request(caller, request, Some(&release.id)).await?.for_release(release.traits);
+    let mut plan =
+        plan::for_request(caller, request, Some(&release.id)).await?.for_release(release.traits);
     let repeated =
         repetition::rollout_of(caller, &plan).await.filter(|_| direction != Direction::Once);
     repetition::check_retry(repeated.as_ref(), &plan)?;

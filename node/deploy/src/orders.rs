@@ -9,11 +9,11 @@ use baton_protocol::trust::credential::KnownCredentials;
 use baton_protocol::trust::release::{self, TrustedRelease};
 
 use baton_api::caller::person;
-use baton_api::view::ReleaseTraits;
 use baton_api::client::Client;
 use baton_api::exit::Failed;
 use baton_api::remote_request::{Draft, DraftRequest};
 use baton_api::request::{Accepted, DeployRequest, OrderRequest};
+use baton_api::view::ReleaseTraits;
 
 /// Release to deploy.
 #[derive(Clone)]

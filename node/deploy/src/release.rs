@@ -62,9 +62,9 @@ pub(crate) async fn make(
     let release = match built {
         Built::Release(release) => release,
         Built::Files(files) => {
-if let Some(turn) = turn.as_ref().filter(|_| files.record.is_some()) {
-turn.check_overtaken(caller, &request.group).await?;
-}
+            if let Some(turn) = turn.as_ref().filter(|_| files.record.is_some()) {
+                turn.check_overtaken(caller, &request.group).await?;
+            }
             omissions::tell(caller, &request.group, &files.path, false);
             let seed = SeedRequest {
                 source: files.path.clone(),

@@ -40,7 +40,8 @@ impl Turn {
     ) -> Result<Self, Failed> {
         let Request { group, service, version, .. } = request;
         let (directory, begun) = (Cache::here()?.directory, Instant::now());
-        let (lock, earlier) = enqueue(&directory.join(format!("{group}.queue"))).map_err(Failed::error)?;
+        let (lock, earlier) =
+            enqueue(&directory.join(format!("{group}.queue"))).map_err(Failed::error)?;
         let mut is_told = false;
         while earlier.iter().any(is_taken) || build::is_under_way(group) {
             if begun.elapsed() >= WAITS_FOR {
@@ -52,17 +53,17 @@ impl Turn {
                 });
             }
             if !std::mem::replace(&mut is_told, true) {
-let here = caller.client.status().await?.node.unwrap_or_default();
-caller.tell(|| {
+                let here = caller.client.status().await?.node.unwrap_or_default();
+                caller.tell(|| {
 format!("waits for an earlier command, which is making a release for {group}. To stop its build, on {here}: systemctl stop baton-build@{group}")
                 });
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
         let builds = caller.client.builds(&group).await?;
-let (variables, past) = (builds.variables, caller.client.past_rollouts(group).await?);
-let released = builds.releases.iter().map(|release| release.version.to_string());
-let known = released.chain(past.into_iter().map(|rollout| rollout.version)).collect();
+        let (variables, past) = (builds.variables, caller.client.past_rollouts(group).await?);
+        let released = builds.releases.iter().map(|release| release.version.to_string());
+        let known = released.chain(past.into_iter().map(|rollout| rollout.version)).collect();
         let wish = upload.map(|upload| {
             serde_json::to_string(&(upload.to_string(), service, version, variables))
         });
@@ -88,9 +89,15 @@ let known = released.chain(past.into_iter().map(|rollout| rollout.version)).coll
     }
 
     /// Refuses a finished build if the group has got a release that was made meanwhile, as on another server. That may be newer code.
-    pub(super) async fn check_overtaken(&self, caller: &Caller, group: &GroupName) -> Result<(), Failed> {
+    pub(super) async fn check_overtaken(
+        &self,
+        caller: &Caller,
+        group: &GroupName,
+    ) -> Result<(), Failed> {
         let past = caller.client.past_rollouts(group).await?;
-        let Some(other) = past.first().filter(|last| !self.known.contains(&last.version)) else { return Ok(()) };
+        let Some(other) = past.first().filter(|last| !self.known.contains(&last.version)) else {
+            return Ok(());
+        };
         let message = format!(
             "{} was deployed to {group} during this build, and may be newer, so these files are not deployed. To replace it, run the same command again",
             other.version

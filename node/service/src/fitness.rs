@@ -92,12 +92,17 @@ impl Needs {
 }
 
 impl Fitness {
+    /// Returns the faults in the files of a group's variables. Blocks.
+    pub fn variables_of(config: &Config, group: &GroupName) -> Vec<VariablesProblem> {
+        let is_new = !current_link(&config.data_dir, group).exists();
+        config.groups.get(group).map(|settings| variables(settings, is_new)).unwrap_or_default()
+    }
+
     /// Looks at this server. Blocks.
     pub fn of(config: &Config, group: &GroupName) -> Self {
         let settings = config.groups.get(group);
-        let is_new = !current_link(&config.data_dir, group).exists();
         Self {
-            variables: settings.map(|it| variables(it, is_new)).unwrap_or_default(),
+            variables: Self::variables_of(config, group),
             own: settings.map(|it| OwnSettings::of(group, it, config.sources.keys_of(group))),
             processors: processors(),
             data: settings

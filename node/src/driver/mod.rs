@@ -186,6 +186,7 @@ pub async fn start(
         hurried_at: LogIndex::default(),
         tell_applied,
         disk_warn_at: clock::now(),
+        reserve_at: clock::now(),
         config,
         node,
         instances: BTreeMap::new(),
@@ -302,6 +303,8 @@ struct Driver {
     warn_at: Instant,
     /// Time of the next warning that the disk is full.
     disk_warn_at: Instant,
+    /// Time from which the reserve is filled again.
+    reserve_at: Instant,
     /// Addresses at which others reach this node.
     addresses: watch::Sender<Vec<Address>>,
     /// Whether the machine boots, and the units of the services wait for this daemon.
@@ -348,50 +351,51 @@ impl Driver {
             self.follow_log();
             let wake = self.sleep();
             tokio::select! {
-                biased;
-                token = from.synced.recv() => match token {
-                    Some(token) => self.feed(Input::Persisted(token)),
-                    None => return Err(unwritable()),
-                },
-                // The sources of reports come first. They have few events, and a transfer has thousands a second.
-                Some((instance, event)) = from.services.recv() => {
-                    self.feed(Input::Service(instance, event));
-                }
-                Some(result) = from.results.recv() => self.take_result(result),
-                Some((measurement, result)) = from.gates.recv() => {
-                    self.feed(Input::Measured(measurement, result));
-                }
-                Some(Sight { group, status, remarks, site }) = from.readings.recv() => {
-                    if self.node.agent().remarks().get(&group).map_or(&[][..], Vec::as_slice) != remarks {
-                        self.feed(Input::Remarks(group.clone(), remarks));
-                    }
-                    if self.node.agent().site(&group) != site.as_ref() {
-                        self.feed(Input::Site(group.clone(), site));
-                    }
-                    self.feed(Input::Balancer(group, status));
-                }
-                Some(news) = self.seeded.next() => self.take_seed_news(news),
-                Some(first) = from.events.recv() => {
-                    with_waiting(first, &mut from.events).for_each(|it| self.take_net_event(it));
-                }
-                Some(ticket) = from.failed_uploads.recv() => self.upload_failed(ticket),
-                Some(request) = from.requested.recv() => self.take_request(request),
-                _ = wall.tick() => {
-                    if self.reloads && self.operations.is_idle() && self.seeded.is_idle() {
-                        return Err(NodeError::Reloads);
-                    }
-                    self.warn_if_alone();
-                    self.tend_full_disk();
-                    self.feed(Input::WallClock(clock::wall()));
-                    self.reserve_places();
-                }
-                _ = tidying.tick() => self.give_back_memory(),
-                _ = addresses.tick() => self.follow_addresses(),
-                Some(first) = from.stored.recv() => {
-                    with_waiting(first, &mut from.stored).for_each(|it| self.take_stored(it));
-                }
-                () = wake => self.feed(Input::Timeout),
-            }
+                            biased;
+                            token = from.synced.recv() => match token {
+                                Some(token) => self.feed(Input::Persisted(token)),
+                                None => return Err(unwritable()),
+                            },
+                            // The sources of reports come first. They have few events, and a transfer has thousands a second.
+                            Some((instance, event)) = from.services.recv() => {
+                                self.feed(Input::Service(instance, event));
+                            }
+                            Some(result) = from.results.recv() => self.take_result(result),
+                            Some((measurement, result)) = from.gates.recv() => {
+                                self.feed(Input::Measured(measurement, result));
+                            }
+                            Some(Sight { group, status, remarks, site }) = from.readings.recv() => {
+                                if self.node.agent().remarks().get(&group).map_or(&[][..], Vec::as_slice) != remarks {
+                                    self.feed(Input::Remarks(group.clone(), remarks));
+                                }
+                                if self.node.agent().site(&group) != site.as_ref() {
+                                    self.feed(Input::Site(group.clone(), site));
+                                }
+                                self.feed(Input::Balancer(group, status));
+                            }
+                            Some(news) = self.seeded.next() => self.take_seed_news(news),
+                            Some(first) = from.events.recv() => {
+                                with_waiting(first, &mut from.events).for_each(|it| self.take_net_event(it));
+                            }
+                            Some(ticket) = from.failed_uploads.recv() => self.upload_failed(ticket),
+                            Some(request) = from.requested.recv() => self.take_request(request),
+                            _ = wall.tick() => {
+                                if self.reloads && self.operations.is_idle() && self.seeded.is_idle() {
+                                    return Err(NodeError::Reloads);
+                                }
+                                self.warn_if_alone();
+                                self.tend_full_disk();
+            self.tend_reserve();
+                                self.feed(Input::WallClock(clock::wall()));
+                                self.reserve_places();
+                            }
+                            _ = tidying.tick() => self.give_back_memory(),
+                            _ = addresses.tick() => self.follow_addresses(),
+                            Some(first) = from.stored.recv() => {
+                                with_waiting(first, &mut from.stored).for_each(|it| self.take_stored(it));
+                            }
+                            () = wake => self.feed(Input::Timeout),
+                        }
         }
         Err(NodeError::StartsAgain)
     }

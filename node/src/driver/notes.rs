@@ -51,6 +51,27 @@ impl Driver {
         }
     }
 
+    /// Keeps room for the steps of a rollout, in which a balancer writes although it stores nothing. Otherwise fills the reserve.
+    pub(super) fn tend_reserve(&mut self) {
+        let reserve = self.means.room.reserve();
+        if self
+            .node
+            .fleet()
+            .groups()
+            .values()
+            .any(|group| group.active().is_some_and(|rollout| rollout.may_start()))
+        {
+            tokio::task::spawn_blocking(move || reserve.make_room());
+        } else if clock::now() >= self.reserve_at && baton_service::systemd::runs_this_process() {
+            self.reserve_at = clock::now().after(WARN_EVERY);
+            tokio::task::spawn_blocking(move || {
+                reserve
+                    .fill()
+                    .inspect_err(|error| tracing::debug!(%error, "the disk has no reserve"))
+            });
+        }
+    }
+
     /// While the state cannot be written: deletes a release that nothing needs, and says each minute what is full.
     pub(super) fn tend_full_disk(&mut self) {
         let Some(text) = self.means.room.shortage() else { return };

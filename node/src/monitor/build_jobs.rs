@@ -16,9 +16,6 @@ use baton_host::clock;
 use baton_host::config::Config;
 use baton_source::upload::cache::Cache;
 
-/// First bytes of the question. The frame of a [`BuildCall`] follows.
-pub(crate) const QUESTION: &[u8] = b"build ";
-
 /// Calls that are answered at once.
 pub(super) const CALLS_MAX: usize = 32;
 

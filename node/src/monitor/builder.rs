@@ -10,6 +10,7 @@ use baton_protocol::node::Node;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;
+use crate::monitor::query::Query;
 use baton_api::problem::Problem;
 use baton_host::config::Config;
 
@@ -19,7 +20,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 /// Question for the inputs of a build.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Question {
+pub(crate) struct Question {
     build_for: GroupName,
 }
 
@@ -64,7 +65,7 @@ pub(crate) async fn inputs(
             .eq(own.iter().map(|(name, (key, _))| (name, key)))
     };
     let question = Question { build_for: group.clone() };
-    let question = serde_json::to_vec(&question).map_err(Problem::busy)?;
+    let question = Query::BuildInputs(question).encode();
     for server in servers {
         let answer = node.ask(server, question.clone(), ANSWERS_WITHIN).await;
         if let Some(inputs) =

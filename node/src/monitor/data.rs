@@ -5,11 +5,9 @@ use std::time::Duration;
 use baton_protocol::id::{NodeId, NodeName};
 
 use crate::driver::NodeHandle;
+use crate::monitor::query::Query;
 use baton_api::view::ServerData;
 use baton_files::image::Places;
-
-/// Bytes of the question.
-pub(super) const QUESTION: &[u8] = b"data of users";
 
 /// Time limit for an answer, which may need one of an engine.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
@@ -23,7 +21,7 @@ pub(crate) async fn of(node: &NodeHandle, name: NodeName) -> Option<ServerData> 
         this.fleet().members().iter().find(|(_, it)| it.name == name).map(|(id, _)| *id)
     });
     let id = found.await??;
-    let answer = node.ask(id, QUESTION.to_vec(), ANSWERS_WITHIN).await;
+    let answer = node.ask(id, Query::Data.encode(), ANSWERS_WITHIN).await;
     Some(match answer.and_then(|it| serde_json::from_slice::<Vec<String>>(&it).ok()) {
         Some(places) => {
             ServerData { has_answered: true, places: places.into_iter().take(PLACES_MAX).collect() }

@@ -10,6 +10,7 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;
+use crate::monitor::query::Query;
 use baton_api::text::named;
 use baton_api::view::Plan;
 use baton_host::config::Config;
@@ -26,8 +27,8 @@ const ADVISED_MAX: usize = 10;
 type Answer = Result<Vec<StrayDatabase>, Unreadable>;
 
 /// Question to one server.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Question {
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Question {
     databases_of: GroupName,
     /// Paths whose databases are left out of the answer, which has a limited length.
     disposable: Vec<PathBuf>,
@@ -44,7 +45,7 @@ impl Question {
 }
 
 async fn ask(node: &NodeHandle, question: &Question, server: NodeId) -> Answer {
-    let question = serde_json::to_vec(question).map_err(|error| error.to_string())?;
+    let question = Query::Databases(question.clone()).encode();
     let answer = node.ask(server, question, ANSWER_TIMEOUT).await;
     let answer = answer.and_then(|bytes| serde_json::from_slice(&bytes).ok());
     answer.ok_or_else(|| "the server does not answer, or has an older baton".to_owned())?

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use crate::monitor::query::Query;
 use baton_api::view::Deployers;
 use baton_host::keys::{self, MeshFile};
 use baton_protocol::id::KeyId;
@@ -10,9 +11,6 @@ use baton_protocol::trust::certificate::MemberRole;
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;
-
-/// Bytes of the question.
-pub(super) const QUESTION: &[u8] = b"key for releases";
 
 /// Time limit for an answer. `baton status` waits for it.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(500);
@@ -37,7 +35,7 @@ pub(crate) async fn of(node: &NodeHandle) -> Deployers {
     });
     let (servers, void) = known.await.unwrap_or_default();
     let answers = servers.iter().map(|it| it.0).map(|id| async move {
-        let answer = node.ask(id?, QUESTION.to_vec(), ANSWERS_WITHIN).await?;
+        let answer = node.ask(id?, Query::Key.encode(), ANSWERS_WITHIN).await?;
         serde_json::from_slice::<Option<KeyId>>(&answer).ok()
     });
     let mut found = Deployers::default();

@@ -9,6 +9,7 @@ use futures::future::join_all;
 
 use super::{databases, storage};
 use crate::driver::NodeHandle;
+use crate::monitor::query::Query;
 use baton_api::settings::Effects;
 use baton_api::text::{named, overriding};
 use baton_api::view::Plan;
@@ -16,16 +17,8 @@ use baton_service::effect::{Uses, Wishes};
 use baton_service::fitness::{Fitness, Needs};
 use baton_service::home;
 
-/// Beginning of the question. The name of the group follows.
-const QUESTION: &str = "fitness ";
-
 /// Time limit for an answer, which takes some small files to read.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
-
-/// Returns the group that a question is about, if it is this one.
-pub(super) fn group_in(question: &[u8]) -> Option<GroupName> {
-    str::from_utf8(question).ok()?.strip_prefix(QUESTION)?.parse().ok()
-}
 
 /// Group as this node knows it.
 struct Known {
@@ -56,7 +49,7 @@ impl Known {
     }
 
     async fn ask(&self, node: &NodeHandle, is_asked: impl Fn(&String) -> bool) -> Answers {
-        let question = format!("{QUESTION}{}", self.name).into_bytes();
+        let question = Query::Fitness(self.name.clone()).encode();
         let mut answers = Vec::new();
         for (id, name) in
             self.servers.iter().filter(|(_, name)| is_asked(name)).cloned().collect::<Vec<_>>()

@@ -17,10 +17,10 @@ use prometheus::{CounterVec, GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder}
 
 use super::notifications::Deliveries;
 use super::{Monitor, overview};
+use baton_api::finding::Finding;
 use baton_api::problem::Problem;
 use baton_api::view::{
-    self, GateState, GroupView, Level, MaintenanceState, RolloutState, RolloutView, ServiceState,
-    Status,
+    self, GateState, GroupView, MaintenanceState, RolloutState, RolloutView, ServiceState, Status,
 };
 
 /// Answers a request of Prometheus.
@@ -29,7 +29,7 @@ pub(crate) async fn scrape(State(monitor): State<Monitor>) -> Result<Response, P
         monitor.look(|this, now| (view::status(this, now), own(this, now))).await?;
     // These need an answer of the leader, which thousands of servers must not ask for at each scrape.
     if own.votes {
-        own.problems = Some(overview::status(&monitor).await?.notices_of(Level::Problem).count());
+        own.problems = Some(overview::status(&monitor).await?.problems);
     }
     own.free_bytes = free_bytes(&monitor.node.data_dir);
     own.events = EventKind::ALL.map(|kind| (kind, monitor.events.count(kind))).into();
@@ -70,7 +70,7 @@ struct Own {
     votes: bool,
     services: BTreeMap<GroupName, ServiceReport>,
     bytes_to_fetch: u64,
-    problems: Option<usize>,
+    problems: Option<Vec<Finding>>,
     free_bytes: Option<f64>,
     events: Vec<(EventKind, u64)>,
     deliveries: BTreeMap<String, Deliveries>,
@@ -110,7 +110,24 @@ impl Metrics {
     fn collect(&self, status: &Status, own: &Own) -> prometheus::Result<String> {
         let help =
             "Problems that `baton status` shows on this server; 0 if all is well. Only on voters.";
-        self.gauge("problems", help, own.problems.map(|count| count as f64))?;
+        self.gauge("problems", help, own.problems.as_ref().map(|all| all.len() as f64))?;
+        let each = own.problems.iter().flatten().map(|problem| {
+            let (group, server) = (problem.group.clone(), problem.servers.first().cloned());
+            (
+                [
+                    problem.kind.to_string(),
+                    problem.severity.to_string(),
+                    group.unwrap_or_default(),
+                    server.unwrap_or_default(),
+                ],
+                1.0,
+            )
+        });
+        self.gauges(
+            ("problem", "The same problems, by their kind and place. Only on voters."),
+            ["kind", "severity", "group", "server"],
+            each,
+        )?;
         self.of_server(own)?;
         self.of_mesh(status)?;
         self.of_groups(&status.groups)?;

@@ -1,8 +1,9 @@
 //! Everything that tells people about the mesh.
 //!
-//! * `overview`: the state that `baton status` and the web page show; `health`: self-checks, for `baton doctor`
+//! * `overview`: the state that `baton status` and the web page show; `rules`: its problems
+//! * `survey`: the regular look at all servers; `health`: their self-checks; `nginx_errors`: what nginx complains of
 //! * `events`: what has happened; `notifications`: sends it to people; `metrics`: figures for Prometheus
-//! * `queries`: questions between the monitors of two nodes; `fitness`: the one that a plan asks; `output`: that of `baton logs`;
+//! * `query`, `queries`: questions between two nodes, and their answers; `fitness`: the one that a plan asks; `output`: that of `baton logs`;
 //!   `site`: what a user gets; `builder`: the inputs of a build; `needs`: what a server lacks
 
 pub(crate) mod build_jobs;
@@ -15,26 +16,61 @@ pub(crate) mod fitness;
 pub(crate) mod health;
 pub mod metrics;
 pub(crate) mod needs;
+mod nginx_errors;
 pub(crate) mod notifications;
 pub(crate) mod output;
 pub(crate) mod overview;
 pub(crate) mod queries;
+pub(crate) mod query;
 pub mod rules;
 pub(crate) mod site;
 mod storage;
+mod survey;
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
+use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
+use tokio::sync::watch::Sender;
 
+use crate::disk::Room;
 use crate::driver::NodeHandle;
 use baton_api::problem::Problem;
+use baton_host::config::Config;
 use events::EventLog;
 use notifications::Notifier;
+use survey::Survey;
 
 /// Directory in the data directory with the latest events.
 const EVENTS_DIRECTORY: &str = "events";
+
+/// Facts that the monitor's tasks share with its answers to other nodes.
+pub(crate) struct Board {
+    notifier: Notifier,
+    /// Last survey: that of this node, or a copy of the leader's.
+    survey: Sender<Survey>,
+    /// Whether a person has had fresher facts than the last survey.
+    is_survey_wanted: AtomicBool,
+    nginx_faults: Sender<BTreeMap<GroupName, String>>,
+    room: OnceLock<Room>,
+}
+
+impl Board {
+    pub(crate) fn new(config: &Config) -> Arc<Self> {
+        let (is_survey_wanted, nginx_faults, room) = Default::default();
+        let survey = Sender::new(Survey::load(&config.data_dir));
+        Arc::new(Self {
+            notifier: Notifier::new(config),
+            survey,
+            is_survey_wanted,
+            nginx_faults,
+            room,
+        })
+    }
+}
 
 /// Running node, with its events and notifications. Cheap to clone.
 #[derive(Clone)]
@@ -42,14 +78,18 @@ pub(crate) struct Monitor {
     pub(crate) node: NodeHandle,
     pub(crate) events: EventLog,
     pub(crate) notifier: Notifier,
+    board: Arc<Board>,
 }
 
 impl Monitor {
-    /// Begins to find events, and to send notifications. A server is lost once it has been silent for `lost_after`.
-    pub(crate) fn start(node: NodeHandle, notifier: Notifier, lost_after: Duration) -> Self {
+    /// Begins to find problems and events, and to send notifications.
+    pub(crate) fn start(node: NodeHandle, board: Arc<Board>, config: &Config) -> Self {
         let events = EventLog::open(&node.data_dir.join(EVENTS_DIRECTORY));
-        let monitor = Self { node, events, notifier };
-        tokio::spawn(events::watch(monitor.clone(), lost_after));
+        board.room.get_or_init(|| node.room.clone());
+        tokio::spawn(nginx_errors::forward(Arc::clone(&board), config.balancer.nginx.clone()));
+        let monitor = Self { node, events, notifier: board.notifier.clone(), board };
+        tokio::spawn(survey::run(monitor.clone()));
+        tokio::spawn(events::watch(monitor.clone(), config.monitoring.lost_after));
         tokio::spawn(monitor.notifier.clone().run(monitor.clone()));
         monitor
     }

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;
+use crate::monitor::query::Query;
 use baton_api::needs::{Demands, Lacking};
 use baton_api::view::Plan;
 use baton_service::needs::demands;
@@ -19,7 +20,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(8);
 /// Question to one server.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Question {
+pub(crate) struct Question {
     needs: Demands,
 }
 
@@ -58,7 +59,7 @@ pub(crate) async fn ask(
         Vec::from_iter(all.filter(|(id, name)| wanted.contains(name) || is_in(id)))
     });
     let servers = servers.await.filter(|_| needs != Demands::default()).unwrap_or_default();
-    let question = serde_json::to_vec(&Question { needs }).unwrap_or_default();
+    let question = Query::Needs(Question { needs }).encode();
     let mut asked = Vec::new();
     for (id, name) in servers {
         let answer = node.ask(id, question.clone(), ANSWERS_WITHIN);

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::driver::{NodeHandle, QueryReply};
+use crate::monitor::query::Query;
 use baton_api::output::{OutputPage, OutputQuery};
 use baton_api::problem::{Problem, ProblemKind};
 use baton_host::clock;
@@ -25,7 +26,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(8);
 /// Question for a page.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Question {
+pub(crate) struct Question {
     output_of: GroupName,
     query: OutputQuery,
     pass: Option<OutputPass>,
@@ -88,7 +89,7 @@ pub(crate) async fn page(
     let asked = asked.await.ok_or_else(|| Problem::busy("the node is shutting down"))?;
     let (node, question) =
         asked.ok_or_else(|| Problem::unknown(format!("there is no server {server}")))?;
-    let question = serde_json::to_vec(&question).map_err(Problem::busy)?;
+    let question = Query::Output(question).encode();
     let answer = handle.ask(node, question, ANSWERS_WITHIN).await;
     let answer = answer.ok_or_else(|| Problem::busy(format!("{server} does not answer")))?;
     match serde_json::from_slice(&answer) {

@@ -1,7 +1,8 @@
 //! State of the mesh for people: what the leader knows, together with what only this node knows.
 
 use super::Monitor;
-use crate::monitor::rules::WithNotices as _;
+use super::query::SurveyQuery;
+use super::survey::Survey;
 use baton_api::Question;
 use baton_api::problem::Problem;
 use baton_api::view::{self, Overview, Status};
@@ -10,18 +11,36 @@ use baton_host::follower_state;
 /// Returns the mesh as this node sees it, with the groups as the leader sees them.
 pub(crate) async fn status(monitor: &Monitor) -> Result<Status, Problem> {
     let own = monitor.look(view::status).await?;
-    complete(monitor, own, monitor.node.ask_leader(&Question::Status).await).await
+    let (leader, survey) =
+        tokio::join!(monitor.node.ask_leader(&Question::Status), survey(monitor));
+    Ok(survey.judge(complete(monitor, own, leader).await?))
 }
 
 /// Returns the status with all servers and the recent past.
 pub(crate) async fn overview(monitor: &Monitor) -> Result<Overview, Problem> {
     let own = monitor.look(view::overview).await?;
-    let (leader, servers) = monitor.node.ask_leader(&Question::Servers).await.unzip();
-    let status = complete(monitor, own.status, leader).await?;
+    let (answer, survey) =
+        tokio::join!(monitor.node.ask_leader(&Question::Servers), survey(monitor));
+    let (leader, servers) = answer.unzip();
+    let status = survey.judge(complete(monitor, own.status, leader).await?);
     Ok(Overview { status, servers: servers.unwrap_or(own.servers), ..own })
 }
 
-async fn complete(
+/// Returns the last survey, with the newest facts of this node's notifications.
+async fn survey(monitor: &Monitor) -> Survey {
+    let of_leader = monitor.node.ask_leader(&SurveyQuery::LastSurvey).await;
+    let mut survey: Survey = of_leader.unwrap_or_else(|| monitor.board.survey.borrow().clone());
+    let here = monitor.node.look(|this, _| this.fleet().called(this.id())).await;
+    if let Some(own) = survey.health.nodes.iter_mut().find(|node| Some(&node.node) == here.as_ref())
+    {
+        (own.undelivered, own.notification_errors) =
+            (monitor.notifier.failures(), monitor.notifier.errors());
+    }
+    survey
+}
+
+/// Returns the status without its problems and notices.
+pub(super) async fn complete(
     monitor: &Monitor,
     own: Status,
     leader: Option<Status>,
@@ -43,5 +62,5 @@ async fn complete(
     status.followers = follower_state::load(&monitor.node.data_dir, &groups);
     status.undelivered = monitor.notifier.failures();
     status.full_disk = monitor.node.room.shortage();
-    Ok(status.with_notices())
+    Ok(status)
 }

@@ -4,19 +4,17 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use baton_protocol::agent::visit::{Answer, NEW_ANSWERS_WITHIN};
+use baton_protocol::agent::visit::{Answer, Kind, NEW_ANSWERS_WITHIN};
 use baton_protocol::baton_toml::question::HttpQuestion;
 use baton_protocol::id::GroupName;
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;
+use crate::monitor::query::Query;
 use baton_api::view::SiteView;
 use baton_balancer::domains::challenge::own_address;
 use baton_balancer::entrance::{self, Entrance, Found};
 use baton_service::visit::Visitor;
-
-/// Beginning of the question. The name of the group follows.
-const QUESTION: &str = "site ";
 
 /// Time limit for an answer: that of the page, that of its files, and a reading of the configuration.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(35);
@@ -24,28 +22,29 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(35);
 /// Missing files that are named.
 const MISSING_MAX: usize = 5;
 
-/// Returns the group that a question is about, if it is this one.
-pub(super) fn group_in(question: &[u8]) -> Option<GroupName> {
-    str::from_utf8(question).ok()?.strip_prefix(QUESTION)?.parse().ok()
-}
-
 /// Asks the nodes beside the balancers of a group. One that is not connected, has an older baton, or knows no address says nothing.
 pub(crate) async fn of(node: &NodeHandle, group: GroupName) -> Vec<SiteView> {
-    let question = format!("{QUESTION}{group}").into_bytes();
+    let question = Query::Site(group.clone()).encode();
     let watchers = node.look(move |this, _| {
         let group = this.fleet().groups().get(&group);
         let all = group.into_iter().flat_map(|it| &it.watchers);
         let near =
             all.filter(|it| **it == this.id() || this.connected().any(|other| other == **it));
         // The own nginx of all servers have the same site.
-        let near =
-            near.take(if group.is_some_and(|it| it.behind().is_some()) { 1 } else { usize::MAX });
-        Vec::from_iter(near.map(|it| (*it, this.fleet().called(*it))))
+        let is_inner = group.is_some_and(|it| it.behind().is_some());
+        let near = near.filter(|id| !is_inner || this.fleet().maintenance_of(**id).is_none());
+        let near = near.take(if is_inner { 1 } else { usize::MAX });
+        Vec::from_iter(near.map(|it| (*it, this.fleet().called(*it), is_inner)))
     });
-    let answers = watchers.await.unwrap_or_default().into_iter().map(async |(id, balancer)| {
-        let answer = node.ask(id, question.clone(), ANSWERS_WITHIN).await?;
-        Some(SiteView { balancer, ..serde_json::from_slice::<Option<SiteView>>(&answer).ok()?? })
-    });
+    let answers =
+        watchers.await.unwrap_or_default().into_iter().map(async |(id, balancer, is_inner)| {
+            let answer = node.ask(id, question.clone(), ANSWERS_WITHIN).await?;
+            Some(SiteView {
+                balancer,
+                is_inner,
+                ..serde_json::from_slice::<Option<SiteView>>(&answer).ok()??
+            })
+        });
     join_all(answers).await.into_iter().flatten().collect()
 }
 
@@ -73,6 +72,14 @@ async fn visit(Entrance { address, site, path }: Entrance) -> SiteView {
     let missing = files.iter().filter(|it| !it.answer.works()).take(MISSING_MAX);
     SiteView {
         balancer: String::new(),
+        is_inner: false,
+        broken_file: files
+            .iter()
+            .find(|file| {
+                file.kind != Kind::Image
+                    && matches!(file.answer, Answer::Status(404 | 500..) | Answer::Page)
+            })
+            .map(ToString::to_string),
         status: page.and_then(|it| {
             if let Answer::Status(status) = it.answer { Some(status) } else { None }
         }),

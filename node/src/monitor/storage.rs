@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::driver::{NodeHandle, QueryReply};
+use crate::monitor::query::Query;
 use baton_api::text::named;
 use baton_api::wall_clock::since_1970;
 use baton_host::config::Config;
@@ -27,7 +28,7 @@ const MARKED_FOR: Duration = Duration::from_secs(6);
 
 /// Question to one server. Each answer has all its directories.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Question {
+pub(crate) struct Question {
     storage_of: GroupName,
     marker: Marker,
     step: Step,
@@ -66,7 +67,7 @@ impl Question {
     }
 
     async fn ask(&self, node: &NodeHandle, server: NodeId, step: Step) -> Option<Vec<Kept>> {
-        let question = serde_json::to_vec(&Self { step, ..self.clone() }).ok()?;
+        let question = Query::Storage(Self { step, ..self.clone() }).encode();
         serde_json::from_slice(&node.ask(server, question, ANSWERS_WITHIN).await?).ok()
     }
 

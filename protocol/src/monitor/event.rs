@@ -97,11 +97,15 @@ pub enum EventKind {
     SharedFailure,
     /// A balancer gets no certificate for a domain, or its certificate is not renewed. This is repeated as the end comes nearer.
     CertificateFailing,
+    /// A problem that has no event of its own has lasted for half a minute.
+    Problem,
+    /// A problem that had lasted has been over for half a minute.
+    ProblemEnded,
 }
 
 impl EventKind {
     /// All kinds that the mesh causes.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 27] = [
         Self::RolloutStarted,
         Self::RolloutAdvanced,
         Self::RolloutWaiting,
@@ -127,6 +131,8 @@ impl EventKind {
         Self::RequestsFailing,
         Self::SharedFailure,
         Self::CertificateFailing,
+        Self::Problem,
+        Self::ProblemEnded,
     ];
 
     /// Returns whether a person should act.
@@ -145,6 +151,7 @@ impl EventKind {
                 | RequestsFailing
                 | SharedFailure
                 | CertificateFailing
+                | Problem
         )
     }
 
@@ -160,6 +167,7 @@ impl EventKind {
                     | RollingBack
                     | ServerBack
                     | QuorumBack
+                    | ProblemEnded
             )
     }
 }

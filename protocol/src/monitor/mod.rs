@@ -3,6 +3,7 @@
 //! Nothing here influences the mesh. Each node finds the events by itself, from its copy of the log.
 //!
 //! * [`event`]: events and their kinds; [`observer`]: finds them, by `rollouts`, `servers`, `health` and `jobs`
+//! * [`problems`]: which changes in the list of problems have lasted
 //! * [`claims`]: lets one node send a notification, although many have the same destination
 
 pub mod claims;
@@ -10,6 +11,7 @@ pub mod event;
 mod health;
 mod jobs;
 pub mod observer;
+pub mod problems;
 mod rollouts;
 mod servers;
 #[cfg(test)]

@@ -24,6 +24,7 @@ mod laptop;
 mod macos;
 mod maintenance;
 mod packages;
+mod problems;
 mod service;
 mod setup;
 mod shop;

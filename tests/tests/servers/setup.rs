@@ -100,7 +100,7 @@ fn one_command_sets_up_three_servers_and_doctor_names_what_breaks_later() {
         [lb1, web1].map(|it| format!("ufw allow proto tcp from {} to any port 7400", it.address));
     let expected = format!(
         "web2: tcp/7400 is open one way only: lb1 and web1 cannot connect to web2 (no answer)\n    \
-                    on web2: {first}; {second}, or the same in another firewall\n"
+                    on web2: {first}\n    on web2: {second}\n    or the same in another firewall\n"
     );
     assert_eq!(closed, expected);
     web2.shell("nft flush ruleset").code(0);

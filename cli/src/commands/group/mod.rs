@@ -313,7 +313,20 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     }
     let groups = client.groups().await?;
     let set: Vec<_> = groups.into_iter().filter(|it| it.name == group.as_str()).collect();
-    show(shared.output, &set, |groups| groups_table(groups));
+    show(shared.output, &set, |groups| {
+        // The daemons take up a change by a reload, after which the leader has to hear of their services anew.
+        let mut groups = groups.clone();
+        for group in groups.iter_mut().filter(|group| group.settling == 0 && group.counted > 0) {
+            group.serving.take_if(|serving| {
+                *serving == 0
+                    && !group
+                        .states
+                        .values()
+                        .any(|state| *state == baton_api::view::ServiceState::Down)
+            });
+        }
+        groups_table(&groups)
+    });
     if let Some(time) = arguments.min_healthy {
         shared.tell(|| {
             format!("{}: a service counts as available after {time:?} of readiness", group)

@@ -1,6 +1,6 @@
 //! Lines of several servers, in the order of their times. A server that fails is named once, and holds up no other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
@@ -47,8 +47,8 @@ pub struct Reader {
     only: Option<String>,
     query: OutputQuery,
     servers: BTreeMap<String, Server>,
-    /// This server, if it is read only for the group's builds.
-    builder: Option<String>,
+    /// Servers outside of the group, which are read for its builds and for the errors of its balancers.
+    helpers: BTreeSet<String>,
 }
 
 /// Way to the lines of a group.
@@ -89,7 +89,7 @@ struct Server {
 impl Reader {
     pub fn new(client: Client, group: GroupName, only: Option<String>, query: OutputQuery) -> Self {
         let source = Source { client, group, pass: None };
-        Self { source, only, query, servers: BTreeMap::new(), builder: None }
+        Self { source, only, query, servers: BTreeMap::new(), helpers: BTreeSet::new() }
     }
 
     async fn names(&mut self) -> Result<Vec<String>, Failed> {
@@ -105,10 +105,18 @@ impl Reader {
         let nodes = client.nodes().await?.into_iter();
         let members = nodes.filter(|it| it.groups.iter().any(|name| name == group.as_str()));
         let mut names = Vec::from_iter(members.map(|it| it.name));
-        // A build runs where the commands do.
-        let own = client.status().await?.node;
-        self.builder = own.filter(|it| !names.is_empty() && !names.contains(it));
-        names.extend(self.builder.clone());
+        let status = client.status().await?;
+        let helpers = status
+            .group(group)
+            .into_iter()
+            .flat_map(|group| group.watchers.iter().chain(&group.settings.builder));
+        // Without a builder, a build runs where the commands do.
+        self.helpers = helpers
+            .chain(&status.node)
+            .filter(|name| !names.is_empty() && !names.contains(name))
+            .cloned()
+            .collect();
+        names.extend(self.helpers.clone());
         Ok(names)
     }
 
@@ -121,7 +129,7 @@ impl Reader {
             self.names().await?.into_iter().map(|name| self.ask(name, Duration::ZERO)),
         );
         let mut answers: Vec<_> = stream::iter(asked).buffered(SERVERS_AT_ONCE).collect().await;
-        if answers.iter().all(|(name, page)| page.is_err() || self.builder.as_ref() == Some(name)) {
+        if answers.iter().all(|(name, page)| page.is_err() || self.helpers.contains(name)) {
             let none = Failed::refused(format!(
                 "there is no server in a group {}; to list the groups: baton group list",
                 self.source.group

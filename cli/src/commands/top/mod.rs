@@ -44,8 +44,13 @@ const ORDER_KEYS: [(char, Order); 5] = [
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
+fn for_reader(mut overview: Overview) -> Overview {
+    overview.status.word_problems(crate::laptop::relay::reader());
+    overview
+}
+
 pub async fn run(shared: &Shared) -> Outcome {
-    let overview = shared.client().overview().await?;
+    let overview = for_reader(shared.client().overview().await?);
     if shared.output == Format::Json || !Terminal::is_present() {
         show(shared.output, &overview, |it| View::Overview.lines(it, None, 100).join("\n"));
         return Ok(Exit::Done);
@@ -56,7 +61,7 @@ pub async fn run(shared: &Shared) -> Outcome {
     let (tell, mut updates) = tokio::sync::mpsc::channel(1);
     let client = shared.client();
     tokio::spawn(async move {
-        while tell.send(client.overview().await).await.is_ok() {
+        while tell.send(client.overview().await.map(for_reader)).await.is_ok() {
             tokio::time::sleep(UPDATE_EVERY).await;
         }
     });

@@ -137,7 +137,7 @@ fn color(status: &Status) -> Option<Color> {
         (status.notices_of(Level::Problem).next().is_some(), Color::Red),
         (rollouts().any(|it| it.goes_back), Color::Yellow),
         (rollouts().any(|it| it.awaits_approval), Color::Cyan),
-        (status.unseen().is_none(), Color::Green),
+        (status.caveats().next().is_none(), Color::Green),
     ];
     colors.into_iter().find_map(|(applies, color)| applies.then_some(color))
 }

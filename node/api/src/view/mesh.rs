@@ -28,9 +28,11 @@ use super::notice::Notice;
 use super::obstacle::{Obstacle, obstacles};
 use super::overview::{ServiceState, service_state};
 use super::rollout::{RolloutState, RolloutView, phase_and_reason, rollout_summary};
+use super::site::SiteRecord;
 use super::spread::{SpreadingRelease, spreading};
 use super::traffic::{self, VersionTraffic};
-use crate::health::FollowerState;
+use crate::finding::Finding;
+use crate::health::{FollowerState, LostFollower};
 use crate::settings::SettingsView;
 use crate::wall_clock::since_1970;
 
@@ -97,6 +99,15 @@ pub struct Status {
     /// Words on what is full, while this node cannot write its state.
     #[serde(default)]
     pub full_disk: Option<String>,
+    /// Last regular visit of each group's site.
+    #[serde(default)]
+    pub sites: BTreeMap<String, SiteRecord>,
+    /// Followers that are gone with their servers.
+    #[serde(default)]
+    pub lost_followers: Vec<LostFollower>,
+    /// Problems of the whole mesh, the most urgent first.
+    #[serde(default)]
+    pub problems: Vec<Finding>,
     /// Problems, activities and advice, in this order. All is well if there is no problem.
     #[serde(default)]
     pub notices: Vec<Notice>,
@@ -197,6 +208,9 @@ pub struct GroupView {
     /// Members that count and are proven to serve; known to the leader alone.
     #[serde(default)]
     pub serving: Option<usize>,
+    /// Further members that get users while their proof is renewed, as after a reload of their daemon; known to the leader alone.
+    #[serde(default)]
+    pub settling: usize,
     /// Members that count and are not proven to serve, each with the reason; known to the leader alone.
     #[serde(default)]
     pub unavailable: BTreeMap<String, String>,
@@ -249,9 +263,15 @@ pub struct GroupView {
     /// Members whose service a person has stopped, each with the command that starts it; known to the leader alone.
     #[serde(default)]
     pub switched_off: Vec<String>,
+    /// The same sentences, by the names of the members.
+    #[serde(default)]
+    pub stopped: BTreeMap<String, String>,
     /// Members on which a worker does not run, each with the reason; known to the leader alone.
     #[serde(default)]
     pub failed_workers: Vec<String>,
+    /// The same reasons, by the names of the members.
+    #[serde(default)]
+    pub worker_failures: BTreeMap<String, String>,
     /// Members that fail to fetch the release of the rollout under way, each with the error; known to the leader alone.
     #[serde(default)]
     pub failed_transfers: Vec<String>,
@@ -401,6 +421,9 @@ pub fn status(this: &Node, now: Instant) -> Status {
         spreading: spreading(this, now),
         undelivered: Vec::new(),
         full_disk: None,
+        sites: BTreeMap::new(),
+        lost_followers: Vec::new(),
+        problems: Vec::new(),
         notices: Vec::new(),
         groups: groups(this, now),
     }
@@ -473,13 +496,25 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
         let switched_off = group.members.keys().filter_map(|node| {
             let service = evidence?.service(now, fleet, group_name, *node)?;
             let Condition::SwitchedOff { reason } = &service.condition else { return None };
-            Some(format!("{} is {reason}", fleet.called(*node)))
+            Some((fleet.called(*node), format!("{} is {reason}", fleet.called(*node))))
         });
+        let stopped = BTreeMap::from_iter(switched_off);
         let failed_workers = group.members.keys().filter_map(|node| {
             let reason =
                 evidence?.service(now, fleet, group_name, *node)?.worker_failure.as_ref()?;
-            Some(format!("on {}, {}", fleet.called(*node), reason.lines().next()?))
+            Some((fleet.called(*node), reason.lines().next()?.to_owned()))
         });
+        let worker_failures = BTreeMap::from_iter(failed_workers);
+        let balanced = evidence.into_iter().flat_map(|evidence| {
+            group.watchers.iter().flat_map(move |watcher| {
+                evidence.balanced(now, fleet, (group_name, group), *watcher)
+            })
+        });
+        let settling = BTreeSet::from_iter(balanced.filter_map(|(id, server, service)| {
+            let is_settling =
+                matches!(service?.0.condition, Condition::Settling | Condition::Unseen);
+            (server.sends && is_settling).then_some(id.node)
+        }));
         let foreign_ports = group.members.keys().filter_map(|node| {
             let warning = evidence?.service(now, fleet, group_name, *node)?.foreign_port.clone()?;
             Some((fleet.called(*node), warning))
@@ -566,8 +601,14 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             failed_transfers: failed_transfers.collect(),
             job_problems: jobs.iter().filter_map(|job| job.problem(wall)).collect(),
             last_rollout: rollout_summary(this, now, group_name, None),
-            switched_off: switched_off.collect(),
-            failed_workers: failed_workers.collect(),
+            switched_off: stopped.values().cloned().collect(),
+            stopped,
+            failed_workers: worker_failures
+                .iter()
+                .map(|(server, why)| format!("on {server}, {why}"))
+                .collect(),
+            worker_failures,
+            settling: settling.len(),
             other_versions,
             name: group_name.to_string(),
             service: group.service.as_ref().map(ToString::to_string),

@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Status, named};
+use crate::fix::Reader;
 
 /// Sentence about the mesh, with the command that helps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -44,6 +45,15 @@ impl Status {
         self.notices.iter().filter(move |it| it.level == level).map(|it| it.text.as_str())
     }
 
+    /// Words the notices of problems for a reader. Those of an older daemon, which has no list, stay.
+    pub fn word_problems(&mut self, reader: &Reader) {
+        if !self.problems.is_empty() {
+            self.notices.retain(|notice| notice.level != Level::Problem);
+            let texts = self.problems.iter().map(|problem| problem.lines(reader).join(". "));
+            self.notices.splice(..0, texts.map(|text| Notice { level: Level::Problem, text }));
+        }
+    }
+
     /// Says whether all is well.
     pub fn verdict(&self) -> String {
         let rollouts = || self.groups.iter().flat_map(|it| &it.last_rollout);
@@ -74,7 +84,21 @@ impl Status {
             let also = (!others.is_empty()).then(|| format!(". The same on {}", named(&others)));
             Some(format!("{}: on {first}, {warning}{}", group.name, also.unwrap_or_default()))
         });
-        ports.chain(self.unseen())
+        ports.chain(self.unseen()).chain(self.unvisited())
+    }
+
+    /// Names the further groups for which no answer of the real site speaks.
+    fn unvisited(&self) -> Option<String> {
+        let groups = self.groups.iter().filter(|group| {
+            group.version.is_some() && group.counted > 0 && group.blind_spot.is_none()
+        });
+        let groups = Vec::from_iter(groups.filter_map(|group| match self.sites.get(&group.name) {
+            Some(site) if site.has_answer() => None,
+            Some(site) if site.is_off => Some(format!("{} (its visit is off)", group.name)),
+            _ => Some(group.name.clone()),
+        }));
+        (!groups.is_empty())
+            .then(|| format!("baton has no good answer from the site of {}", named(&groups)))
     }
 
     /// Names the groups in which requests could fail without baton noticing it.

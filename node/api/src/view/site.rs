@@ -22,6 +22,34 @@ pub struct SiteView {
     pub files: usize,
     /// Sentences about the first few that are missing.
     pub missing: Vec<String>,
+    /// Sentence about the first style or script that does not exist or fails.
+    #[serde(default)]
+    pub broken_file: Option<String>,
+    /// Whether users come through an outer balancer, and so by another port.
+    #[serde(default)]
+    pub is_inner: bool,
+}
+
+/// Last regular visit of a group's site.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SiteRecord {
+    /// Result through each balancer that has answered.
+    pub views: Vec<SiteView>,
+    /// Version that the group had.
+    pub version: Option<String>,
+    /// Status with which that version usually answers.
+    pub usual_status: Option<u16>,
+    /// Whether the release has turned the visit off.
+    pub is_off: bool,
+}
+
+impl SiteRecord {
+    /// Whether the service has answered a request as one for its site.
+    pub fn has_answer(&self) -> bool {
+        self.views.iter().any(|view| {
+            view.status.is_some_and(|status| status < 500 && !matches!(status, 400 | 421))
+        })
+    }
 }
 
 impl SiteView {

@@ -20,7 +20,7 @@ pub(super) use baton_host::nginx::{HEAD, is_batons};
 use baton_host::site::Edition;
 
 /// Fields of baton's log, with `@` for the beginning of the group's variables. The path has no query. A request that its client has given up has the status 499. Version 0.4 reads up to the second `|`.
-const LOG_FORMAT: &str = "$upstream_addr|$upstream_status |$upstream_header_time|$upstream_response_time|$status|$proxy_host|$request_method $@_path";
+const LOG_FORMAT: &str = "$@_to|$upstream_status |$upstream_header_time|$upstream_response_time|$status|$proxy_host|$request_method $@_path";
 
 /// Header that the include for a whole location sets.
 pub(super) struct Header {
@@ -258,6 +258,7 @@ impl Files<'_> {
         let protocols = if contract.is_some() { "'~*^(?!.*h2c).'" } else { "~*^websocket$" };
         let mut text = format!(
             "{HEAD}log_format {name} '{fields}';\n\
+             map $http_user_agent ${name}_to {{ default $upstream_addr; baton-visit -; }}\n\
              map $request_uri ${name}_path {{ default ''; '~^(?<baton_path>[^?;#]{{0,100}})' $baton_path; }}\n\
              map $http_upgrade ${name}_upgrade {{ default ''; {protocols} upgrade; }}\n\
              map $http_host ${name}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"

@@ -3,7 +3,7 @@
 //!
 //! * `blocks`: what the blocks of a configuration inherit; `layout`: what it does with one group; `entrance`: where its users come in
 //! * `site_logs`: where requests are counted; `review`: lines that work against baton; `takeover`: upstreams of other people
-//! * `files`, `site`, `contract`, `behind`: texts that baton writes; `log`: nginx's counts; `paths`: the requests that fail most
+//! * `files`, `site`, `contract`, `behind`: texts that baton writes; `log`: nginx's counts; `errors`: its error logs; `paths`: the requests that fail most
 //! * `probe`: questions to the servers; `steering`: the node's loop; `group`: its state for one group; `apply`: the command
 
 mod apply;
@@ -11,6 +11,7 @@ mod behind;
 mod blocks;
 mod contract;
 mod entrance;
+mod errors;
 mod files;
 mod group;
 mod layout;
@@ -30,6 +31,7 @@ use baton_host::nginx::{program, syntax, workers};
 pub use apply::{Request, apply, difference};
 use behind::Health;
 pub(crate) use entrance::find as find_entrance;
+pub use errors::{ErrorLine, ErrorLogs};
 pub(crate) use files::Shares;
 pub use site::{Survey, has_http2_directive, preview};
 pub use steering::Steering;

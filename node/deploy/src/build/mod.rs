@@ -239,7 +239,11 @@ fn check_key(
 }
 
 /// Refuses a build that would get the variables of another service, and whose release the group would not take.
-async fn check_service(caller: &Caller, group: &GroupName, service: &ServiceName) -> Result<(), Failed> {
+async fn check_service(
+    caller: &Caller,
+    group: &GroupName,
+    service: &ServiceName,
+) -> Result<(), Failed> {
     let status = caller.client.status().await?;
     match status.group(group).and_then(|group| group.service.as_ref()) {
         Some(own) if own != service.as_str() => Err(Failed::refused(format!(

@@ -52,6 +52,29 @@ pub(super) struct Follower<'a> {
     decisions: follow::Follower,
     /// Reason to wait that the last check has found.
     waits_for: Option<String>,
+    /// Time since which pushes have waited for the first group.
+    waits_since: Option<Instant>,
+    arguments: Vec<String>,
+}
+
+/// Time after which the wait for the first group is a problem.
+const HELD_UP_AFTER: Duration = Duration::from_secs(30 * 60);
+
+/// Returns the words with which another server would follow the same source.
+fn arguments(settings: &Settings) -> Vec<String> {
+    let Settings { source, releases, asset, after, token_file, api, .. } = settings;
+    // In an address of ssh, the user is no token.
+    let is_plain = source.starts_with("git+ssh://")
+        && Repository::parse(source).is_some_and(|repository| !repository.has_password());
+    let words = [
+        Some(if is_plain { source.clone() } else { Repository::without_credentials(source) }),
+        releases.then(|| "--releases".to_owned()),
+        asset.as_ref().map(|name| format!("--asset={name}")),
+        after.as_ref().map(|first| format!("--after={first}")),
+        token_file.as_ref().map(|path| format!("--github-token-file={}", path.display())),
+        (api != baton_source::github::API && !api.contains('@')).then(|| format!("--api={api}")),
+    ];
+    words.into_iter().flatten().collect()
 }
 
 impl<'a> Follower<'a> {
@@ -89,6 +112,8 @@ impl<'a> Follower<'a> {
             reporter,
             decisions: follow::Follower::new(group.clone(), settings.after.clone()),
             waits_for: None,
+            waits_since: None,
+            arguments: arguments(settings),
         })
     }
 
@@ -142,6 +167,8 @@ impl<'a> Follower<'a> {
             source: self.source.to_string(),
             waits: frozen.or(self.waits_for.as_ref()).map(|it| first_line(it).to_owned()),
             obstacle: failure.or(refusal).map(|it| first_line(&it).to_owned()),
+            is_held_up: self.waits_since.is_some_and(|since| since.elapsed() >= HELD_UP_AFTER),
+            arguments: self.arguments.clone(),
         };
         let _ = follower_state::store(&self.caller.data_dir, &state);
     }
@@ -150,6 +177,7 @@ impl<'a> Follower<'a> {
     /// has news.
     async fn check(&mut self) -> Result<bool, Failed> {
         let mut facts = Facts::new(self.past().await?);
+        let waits_since = self.waits_since.take();
         loop {
             match self.decisions.next(clock::now(), &facts) {
                 Step::AwaitRollout { reason } => {
@@ -169,6 +197,8 @@ impl<'a> Follower<'a> {
                 Step::ReadFirst(first) => facts.past_of_first = Some(self.past_of(&first).await?),
                 Step::Report(result) => self.tell(&result),
                 Step::Wait { reason } => {
+                    self.waits_since =
+                        reason.as_ref().map(|_| waits_since.unwrap_or_else(Instant::now));
                     let withheld = || facts.latest.as_ref()?.withheld(self.group, &facts.past);
                     self.waits_for = reason.or_else(withheld);
                     return Ok(false);

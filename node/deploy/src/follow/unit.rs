@@ -8,6 +8,7 @@ use baton_protocol::id::GroupName;
 use super::Settings;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
+use baton_api::health::follower_unit as name;
 use baton_api::systemctl::{quoted, systemctl};
 use baton_files::access::Access;
 use baton_host::daemon::{BY_HAND, is_installed};
@@ -33,11 +34,6 @@ const OF_THE_SHELL: [&str; 9] = [
     "all_proxy",
     "ALL_PROXY",
 ];
-
-/// Name of the unit for a group. No group has an @ in its name, so no service has this unit.
-fn name(group: &GroupName) -> String {
-    format!("baton-follow@{group}.service")
-}
 
 fn path(group: &GroupName) -> PathBuf {
     Path::new(UNITS).join(name(group))

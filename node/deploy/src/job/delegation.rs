@@ -10,7 +10,6 @@ use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::Accepted;
 use baton_api::view::{ReleaseTraits, bytes};
-use baton_source::definition::spec_of;
 use baton_host::clock;
 use baton_protocol::artifact::build::number_of;
 use baton_protocol::artifact::header::{ChunkRef, SignedHeader};
@@ -19,6 +18,7 @@ use baton_protocol::fleet::build_call::BuildCall;
 use baton_protocol::id::{ChunkHash, Version};
 use baton_protocol::trust::credential::Signer;
 use baton_source::Source;
+use baton_source::definition::spec_of;
 use baton_source::upload::Upload;
 use serde::de::DeserializeOwned;
 
@@ -50,7 +50,7 @@ pub(super) async fn deploy(
     let (link, mut job) = (Link { caller, signer, builder, request }, None);
     let steps = async {
         let version = request.version.clone().or_else(|| source.version.clone());
-let traits = spec_of(&source.path).as_ref().map(ReleaseTraits::of);
+        let traits = spec_of(&source.path).as_ref().map(ReleaseTraits::of);
         let submission = Submission {
             list: caller.await_step("uploading", link.upload(source)).await?,
             service: request.service.clone(),
@@ -61,7 +61,7 @@ let traits = spec_of(&source.path).as_ref().map(ReleaseTraits::of);
         let submitted: Submitted = link.call(&Step::Submit(submission)).await?;
         job = Some(submitted.id);
         let mut release = Chosen::named(&link.watch(submitted, version.as_ref()).await?);
-(job, release.traits) = (None, traits);
+        (job, release.traits) = (None, traits);
         roll_out(caller, request, &release).await
     };
     let failed = tokio::select! {

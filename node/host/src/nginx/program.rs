@@ -65,6 +65,11 @@ impl Program {
         self.option("--http-log-path=").unwrap_or("logs/access.log")
     }
 
+    /// Returns the file to which nginx writes errors without any directive.
+    pub fn default_error_log(&self) -> Option<&str> {
+        self.option("--error-log-path=")
+    }
+
     /// Returns the file with the id of the master process.
     pub fn pid_file(&self, texts: &Texts) -> PathBuf {
         let named = syntax::read(texts).all("pid").next().map(|it| it.word(1));

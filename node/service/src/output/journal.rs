@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use baton_protocol::id::GroupName;
 use serde_json::Value;
 
-use super::{BUILD, Page, unit_of_builds};
+use super::{BUILD, NGINX, Page, unit_of_builds, unit_of_nginx};
 use crate::systemd::task;
 use baton_api::output::OutputPage;
 
@@ -31,7 +31,7 @@ pub(super) fn read(group: &GroupName, units: &[String], page: Page<'_>) -> io::R
         "--quiet",
         "--all",
         "--output=json",
-        "--output-fields=MESSAGE,PRIORITY,UNIT,_SYSTEMD_UNIT",
+        "--output-fields=MESSAGE,PRIORITY,UNIT,_SYSTEMD_UNIT,OBJECT_SYSTEMD_UNIT",
     ]);
     command.args(units.iter().map(|it| format!("--unit={it}")));
     command.args(page.query.after.is_none().then_some("--reverse"));
@@ -91,6 +91,9 @@ fn fill(
 
 /// Returns the short name of the unit that an entry is from, or that a message of systemd is about; `None` if it is not to be shown.
 fn source(entry: &Value, group: &GroupName) -> Option<String> {
+    if entry["OBJECT_SYSTEMD_UNIT"] == unit_of_nginx(group) {
+        return Some(NGINX.to_owned());
+    }
     let own = entry["_SYSTEMD_UNIT"].as_str().filter(|it| *it != "init.scope");
     let unit = own.or(entry["UNIT"].as_str()).unwrap_or_default();
     // systemd would add three lines to each run.

@@ -24,6 +24,9 @@ pub const USUAL_LINES: u32 = 50;
 /// Source of the lines of a build.
 const BUILD: &str = "build";
 
+/// Source of the lines of nginx.
+const NGINX: &str = "nginx";
+
 /// Size at which a page ends. It shares a connection with the messages about permits.
 const PAGE_BYTES_MAX: usize = 128 * 1024;
 
@@ -58,8 +61,12 @@ pub fn read(config: &Config, group: &GroupName, query: &OutputQuery) -> Result<O
                 .map_err(|error| format!("the output cannot be read: {error}"))
         }
         _ if settings.is_none() && Init::here() != Init::Systemd => Ok(OutputPage::default()),
-        _ => journal::read(group, &units(group, settings), page)
-            .map_err(|error| format!("journalctl: {error}")),
+        _ => journal::read(
+            group,
+            &[units(group, settings), vec![unit_of_nginx(group)]].concat(),
+            page,
+        )
+        .map_err(|error| format!("journalctl: {error}")),
     }
 }
 
@@ -81,13 +88,18 @@ pub(crate) fn tail(group: &GroupName, settings: &GroupConfig, most: usize) -> Ve
 
 /// Returns the words that stand before a line of a task, a job or a build where the service's own lines have none.
 pub fn label(line: &OutputLine) -> String {
-    let is_beside = line.source == BUILD || line.source.contains(' ');
+    let is_beside = matches!(line.source.as_str(), BUILD | NGINX) || line.source.contains(' ');
     if is_beside { format!("{}: ", line.source) } else { String::new() }
 }
 
 /// Returns the unit under which the journal has the output of a group's builds.
 pub fn unit_of_builds(group: &GroupName) -> String {
     format!("baton-build-output@{group}.service")
+}
+
+/// Returns the unit under which the journal has nginx's errors for a group.
+pub fn unit_of_nginx(group: &GroupName) -> String {
+    format!("baton-nginx-errors@{group}.service")
 }
 
 fn units(group: &GroupName, settings: Option<&GroupConfig>) -> Vec<String> {

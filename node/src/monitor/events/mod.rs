@@ -28,6 +28,9 @@ const EVENTS_MAX: usize = 500;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Kept {
     events: VecDeque<NumberedEvent>,
+    /// In the file: the events of problems. Among the others, they would keep baton 0.5 from reading it.
+    #[serde(default)]
+    problems: VecDeque<NumberedEvent>,
     /// Last event that is no longer kept.
     forgotten: EventId,
     /// Observer that has found exactly these events.
@@ -53,12 +56,14 @@ impl EventLog {
     pub(crate) fn open(directory: &Path) -> Self {
         let file = directory.join("events.json");
         let read = Access::Private.directory(directory).and_then(|()| std::fs::read(&file));
-        let kept = read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
+        let mut kept = read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
             if error.kind() != std::io::ErrorKind::NotFound {
                 tracing::warn!(%error, "cannot read {}; earlier events are lost", file.display());
             }
             Kept::default()
         });
+        kept.events.append(&mut kept.problems);
+        kept.events.make_contiguous().sort_by_key(|event| event.id);
         Self {
             kept: Sender::new(kept),
             file: Arc::new(Mutex::new(file)),
@@ -102,6 +107,16 @@ impl EventLog {
         self.has_listener.store(true, Relaxed);
     }
 
+    /// Returns whether somebody does.
+    pub(super) fn has_listener(&self) -> bool {
+        self.has_listener.load(Relaxed)
+    }
+
+    /// Returns whether an event with this key is kept.
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.kept.borrow().events.iter().any(|numbered| numbered.event.key == key)
+    }
+
     /// Returns the last event that a destination is done with. A new destination gets no old events.
     pub(crate) fn notified(&self, destination: &str) -> EventId {
         self.kept.borrow().notified.get(destination).copied().unwrap_or_else(|| self.last())
@@ -116,12 +131,18 @@ impl EventLog {
         self.kept.borrow().observer.clone()
     }
 
-    /// Adds the events that `observer` has found.
-    async fn append(&self, observer: Observer, events: Vec<Event>) {
-        // Ids follow the clock, so that they also grow if the file was lost.
-        let mut id = self.last().0.max(u64::try_from(clock::wall_ms()).unwrap_or_default());
+    /// Adds events, and the `observer` if that has found them.
+    pub(super) async fn append(&self, observer: Option<Observer>, events: Vec<Event>) {
+        for Event { kind, summary, group, rollout, server, .. } in &events {
+            match kind.is_trouble() {
+                true => tracing::warn!(event = %kind, group, rollout, server, "{summary}"),
+                false => tracing::info!(event = %kind, group, rollout, server, "{summary}"),
+            }
+        }
         self.change(|kept| {
-            kept.observer = Some(observer);
+            // Ids follow the clock, so that they also grow if the file was lost.
+            let mut id = self.last().0.max(u64::try_from(clock::wall_ms()).unwrap_or_default());
+            kept.observer = observer.or(kept.observer.take());
             for event in events {
                 id += 1;
                 *kept.counts.entry(event.kind).or_default() += 1;
@@ -140,7 +161,11 @@ impl EventLog {
         let file = self.file.lock().await;
         let (mut kept, path) = (self.kept.borrow().clone(), file.clone());
         change(&mut kept);
-        let bytes = serde_json::to_vec(&kept).unwrap_or_default();
+        let mut stored = kept.clone();
+        (stored.problems, stored.events) = stored.events.into_iter().partition(|numbered| {
+            matches!(numbered.event.kind, EventKind::Problem | EventKind::ProblemEnded)
+        });
+        let bytes = serde_json::to_vec(&stored).unwrap_or_default();
         let written = tokio::task::spawn_blocking(move || write_atomically(&path, &bytes)).await;
         if let Ok(Err(error)) = written {
             tracing::warn!(%error, "cannot store events; after a restart, some may come again");
@@ -159,7 +184,7 @@ mod tests {
 
     async fn append(log: &EventLog, count: usize) {
         let event = Event::new(EventKind::ServerLost, "", UnixTime(0), String::new());
-        log.append(Observer::new(&Fleet::default(), UnixTime(0)), vec![event; count]).await;
+        log.append(Some(Observer::new(&Fleet::default(), UnixTime(0))), vec![event; count]).await;
     }
 
     #[tokio::test]

@@ -33,14 +33,8 @@ pub(crate) async fn watch(monitor: Monitor, lost_after: Duration) {
         });
         let Some((looked, events)) = looked.await else { return };
         observer = looked;
-        for Event { kind, summary, group, rollout, server, .. } in &events {
-            match kind.is_trouble() {
-                true => tracing::warn!(event = %kind, group, rollout, server, "{summary}"),
-                false => tracing::info!(event = %kind, group, rollout, server, "{summary}"),
-            }
-        }
         if let Some(observer) = observer.as_ref().filter(|_| was_new || !events.is_empty()) {
-            monitor.events.append(observer.clone(), events).await;
+            monitor.events.append(Some(observer.clone()), events).await;
         }
     }
 }

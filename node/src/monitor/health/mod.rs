@@ -1,9 +1,11 @@
-//! Self-check of a node, for `baton doctor`: what the replicated state does not tell.
+//! Self-check of a node: what the replicated state does not tell.
 
 mod balancer;
+mod disks;
 mod reach;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use baton_protocol::agent::balancer::BalancerReading;
@@ -17,7 +19,8 @@ use baton_protocol::time::Instant;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use baton_api::health::{BalancerRemark, NodeHealth, ServiceProblem};
+use super::Board;
+use baton_api::health::{NodeHealth, ServiceProblem, follower_unit};
 use baton_balancer::HaProxy;
 use baton_files::paths::current_link;
 use baton_host::clock::wall_ms;
@@ -27,8 +30,18 @@ use baton_service::fitness::Fitness;
 use baton_service::systemd;
 use reach::Target;
 
-/// Query by which a node asks another one for its self-check. All other queries are JSON for the leader.
-pub(crate) const QUESTION: &[u8] = b"health";
+/// Link that exists while the package's timer for reboots is enabled.
+const REBOOT_TIMER: &str = "/etc/systemd/system/timers.target.wants/baton-reboot.timer";
+
+/// Directory in which systemd has a link for each unit that runs.
+const RUNNING_UNITS: &str = "/run/systemd/units";
+
+/// Members to which a self-check tries to connect.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Dials {
+    All,
+    Only(BTreeSet<String>),
+}
 
 /// Result of a self-check on its way to the node that asked.
 #[derive(Serialize, Deserialize)]
@@ -55,16 +68,14 @@ pub(crate) fn nodes_to_ask(node: &Node) -> Vec<(NodeId, String)> {
 
 /// Self-check that has not run yet, with the parts of the node's state that it needs.
 pub(crate) struct SelfCheck {
-    node: String,
+    /// Facts that need no further look.
+    known: NodeHealth,
     config: Arc<Config>,
     targets: Vec<Target>,
-    services: Vec<ServiceProblem>,
     /// All groups of the mesh. A node can follow a source for any of them.
     all_groups: Vec<GroupName>,
-    undelivered: Vec<String>,
     haproxy: HaProxy,
     readings: BTreeMap<GroupName, BalancerReading>,
-    remarks: Vec<BalancerRemark>,
     adopted: Vec<GroupName>,
     /// Members of the groups whose balancer the node reads.
     groups: BTreeMap<GroupName, BTreeSet<ServerName>>,
@@ -75,14 +86,25 @@ impl SelfCheck {
         node: &Node,
         now: Instant,
         config: &Arc<Config>,
-        undelivered: Vec<String>,
+        board: &Board,
+        dials: &Dials,
     ) -> Self {
         let (fleet, own) = (node.fleet(), node.id());
         // In a large mesh, each node needs the voters, and few others.
         let needed = |id: &NodeId| {
             *id != own && (fleet.members().len() <= FULL_MESH_MAX || fleet.votes(*id))
         };
-        let targets = fleet.members().iter().filter(|(id, _)| needed(id));
+        let targets = fleet.members().iter().filter(|(id, member)| {
+            needed(id)
+                && match dials {
+                    Dials::All => true,
+                    Dials::Only(names) => names.contains(member.name.as_str()),
+                }
+        });
+        let unvisited = fleet.groups().iter().filter(|(_, group)| {
+            let spec = group.stable.and_then(|release| node.agent().library().service(release));
+            spec.is_some_and(|spec| spec.ready.visited(Some(&Default::default())).is_none())
+        });
         let names = |group: &Group| {
             let members = group
                 .members
@@ -100,14 +122,29 @@ impl SelfCheck {
             .iter()
             .filter(|(name, _)| config.balancer.groups().any(|(it, _)| it == *name));
         Self {
-            node: fleet.members().get(&own).map_or_else(|| own.short(), |it| it.name.to_string()),
+            known: NodeHealth {
+                node: fleet
+                    .members()
+                    .get(&own)
+                    .map_or_else(|| own.short(), |it| it.name.to_string()),
+                services: services(node, now, config),
+                remarks: balancer::remarks(node),
+                refused_groups: node
+                    .refused_groups()
+                    .iter()
+                    .map(baton_api::with_todays_names)
+                    .collect(),
+                unvisited: unvisited.map(|(name, _)| name.clone()).collect(),
+                undelivered: board.notifier.failures(),
+                notification_errors: board.notifier.errors(),
+                nginx_faults: board.nginx_faults.borrow().clone(),
+                lacks_room: board.room.get().is_some_and(|room| room.shortage().is_some()),
+                ..NodeHealth::default()
+            },
             config: Arc::clone(config),
             targets: targets.map(|(_, member)| Target::from(member)).collect(),
-            services: services(node, now, config),
             all_groups: fleet.groups().keys().cloned().collect(),
-            undelivered,
             adopted: adopted.map(|(name, _)| name.clone()).collect(),
-            remarks: balancer::remarks(node),
             readings: node.agent().report(now).balancers,
             haproxy: HaProxy {
                 socket: config.balancer.haproxy.clone(),
@@ -139,15 +176,13 @@ impl SelfCheck {
             let all = config
                 .groups
                 .keys()
-                .map(|group| (group.clone(), Fitness::of(&config, group).variables));
+                .map(|group| (group.clone(), Fitness::variables_of(&config, group)));
             all.filter(|(_, problems)| !problems.is_empty()).collect()
         });
         let health = NodeHealth {
             variables: variables.await.unwrap_or_default(),
             has_open_page: self.config.monitoring.web_listen.is_some()
                 && self.config.monitoring.web_sign_in == Some(false),
-            node: self.node,
-            clock_ahead_ms: 0,
             disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
             disk_free_inodes: crate::disk::free_inodes(&self.config.data_dir),
             addresses: if_addrs::get_if_addrs()
@@ -156,16 +191,23 @@ impl SelfCheck {
                 .map(if_addrs::Interface::ip)
                 .collect(),
             unreachable: reached.into_iter().flatten().collect(),
-            services: self.services,
             balancer,
-            remarks: self.remarks,
             followers: follower_state::load(&self.config.data_dir, &self.all_groups),
             version: crate::VERSION.to_owned(),
-            undelivered: self.undelivered,
             adopted,
+            disks: disks::all(&self.config.data_dir),
+            reboots_by_timer: Path::new(REBOOT_TIMER).is_symlink(),
+            stopped_followers: self.all_groups.into_iter().filter(has_stopped_follower).collect(),
+            ..self.known
         };
         serde_json::to_vec(&Sent { at_ms: wall_ms(), health }).unwrap_or_default()
     }
+}
+
+fn has_stopped_follower(group: &GroupName) -> bool {
+    let unit = follower_unit(group);
+    Path::new(systemd::UNITS).join(&unit).exists()
+        && !Path::new(RUNNING_UNITS).join(format!("invocation:{unit}")).is_symlink()
 }
 
 /// Returns the services of this node that are not ready.

@@ -87,13 +87,18 @@ impl Notifier {
 
     /// Names the destinations whose last attempt has failed, each with the error and the command that helps.
     pub(crate) fn failures(&self) -> Vec<String> {
-        let describe = |(name, it): (&String, &Deliveries)| {
-            Some(format!(
-                "notifications to {name} fail: {}. To try again: baton notify",
-                it.error.as_ref()?
-            ))
+        let describe = |(name, error)| {
+            format!("notifications to {name} fail: {error}. To try again: baton notify")
         };
-        self.deliveries().iter().filter_map(describe).collect()
+        self.errors().into_iter().map(describe).collect()
+    }
+
+    /// Returns the error of each destination whose last attempt has failed.
+    pub(crate) fn errors(&self) -> BTreeMap<String, String> {
+        self.deliveries()
+            .iter()
+            .filter_map(|(name, deliveries)| Some((name.clone(), deliveries.error.clone()?)))
+            .collect()
     }
 
     /// Sends events until the node ends.

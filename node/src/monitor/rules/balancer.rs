@@ -1,9 +1,10 @@
 //! Check of the balancer beside a node.
 
-use super::{Finding, Observations};
+use super::Observations;
+use baton_api::finding::{Finding, FindingKind};
+use baton_api::fix::Fix;
 use baton_api::health::{BalancerFault, BalancerProblem};
 use baton_api::view::GroupView;
-use baton_api::view::SiteView;
 use baton_balancer::FAILS_CHECK;
 use baton_host::config::BalancerKind;
 
@@ -15,49 +16,50 @@ pub fn check(seen: &Observations) -> Vec<Finding> {
     findings.map(|(node, problem)| judge(seen, node, problem)).chain(remarks(seen, false)).collect()
 }
 
-/// Names the lines of a balancer's configuration that work against baton, and that may be what a person wants.
-pub fn advice(seen: &Observations) -> impl Iterator<Item = String> {
-    remarks(seen, true).map(|it| it.to_text())
-}
-
-fn remarks(seen: &Observations, may_be_meant: bool) -> impl Iterator<Item = Finding> {
+/// Names the lines of a balancer's configuration that work against baton: those that may be what a person wants, or the others.
+pub fn remarks(seen: &Observations, may_be_meant: bool) -> impl Iterator<Item = Finding> {
     seen.health.nodes.iter().flat_map(move |node| {
         let own = node.remarks.iter().filter(move |it| it.may_be_meant == may_be_meant);
-        own.map(|it| Finding::of("balancer", &node.node, it.problem.clone(), it.fix.clone()))
+        own.map(|it| {
+            FindingKind::Balancer
+                .of_server(&node.node, &it.problem)
+                .in_group(&it.group)
+                .about(&it.problem)
+                .fix(Fix::manual(&it.fix))
+        })
     })
 }
 
-/// Names servers whose service is ready, and that HAProxy's own check has taken down.
-pub fn failed_checks(seen: &Observations) -> Vec<Finding> {
-    let finding = |group: &GroupView, server: &str, reason: &str| {
-        let fix = format!(
-            "on {}: correct the check in haproxy.cfg, or remove it. If HAProxy cannot connect: open the service's port on {server}, or, \
-             after a change of its address, baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg",
-            group.watchers.join(", "),
-            group.name
-        );
-        Finding::of("balancer", server, format!("the service is ready, but {reason}"), fix)
-    };
-    let all = seen
-        .status
-        .groups
-        .iter()
-        .flat_map(|group| group.unavailable.iter().map(move |it| (group, it)));
-    let failed = all.filter(|(_, (_, reason))| reason.contains(FAILS_CHECK));
-    failed.map(|(group, (server, reason))| finding(group, server, reason)).collect()
+/// Explains why a server is out of service, if its service is ready and HAProxy's own check has taken it down.
+pub fn failed_check(group: &GroupView, server: &str, reason: &str) -> Option<Finding> {
+    let edit = format!(
+        "on {}, correct the check in haproxy.cfg, or remove it. If HAProxy cannot connect, open the service's port on {server}",
+        group.watchers.join(", ")
+    );
+    let writes = group.watchers.iter().map(|balancer| {
+        Fix::apply_haproxy(&group.name).on(balancer).hint("after a change of its address")
+    });
+    let finding =
+        FindingKind::Balancer.of_server(server, format!("the service is ready, but {reason}"));
+    reason
+        .contains(FAILS_CHECK)
+        .then(|| finding.in_group(&group.name).about("check").fix(Fix::manual(edit)).fixes(writes))
 }
 
-/// Names the sites whose front page is out of order.
-pub fn broken_sites(group: &str, sites: &[SiteView]) -> Vec<Finding> {
-    let finding = |site: &SiteView| {
-        let (balancer, problem) =
-            (&site.balancer, site.address.as_ref().and(site.problem.as_ref())?);
-        let fix = format!(
-            "for the cause: baton logs -g {group}, and the error log of the balancer on {balancer}"
-        );
-        Some(Finding::of("site", group, format!("on {balancer}, {problem}"), fix))
-    };
-    sites.iter().filter_map(finding).collect()
+/// Names the faults that nginx has logged.
+pub fn nginx_faults(seen: &Observations) -> Vec<Finding> {
+    let all = seen
+        .health
+        .nodes
+        .iter()
+        .flat_map(|node| node.nginx_faults.iter().map(move |fault| (&node.node, fault)));
+    let findings = all.map(|(server, (group, message))| {
+        FindingKind::Nginx
+            .of_group(group.as_str(), format!("nginx on {server} fails requests: {message}"))
+            .on(server)
+            .fix(Fix::logs(group).hint("for its lines"))
+    });
+    findings.collect()
 }
 
 /// Names the backends whose own HTTP check takes all servers out in a shared failure.
@@ -66,20 +68,27 @@ pub fn http_checks(seen: &Observations) -> impl Iterator<Item = String> {
     groups.map(|GroupView { name, .. }| format!("{name}: HAProxy has an HTTP check of its own. If that fails without the database, HAProxy takes all servers out, although baton would keep them in. baton's agent makes `option httpchk` unnecessary"))
 }
 
-/// Names this server if it is the only load balancer of a group, and a timer reboots it.
+/// Names each server that is the only load balancer of a group, and that a timer reboots.
 pub fn reboots(seen: &Observations) -> Vec<Finding> {
     let finding = |node: &String| {
         let outage = seen.status.outage_without(node)?;
         let problem = format!("baton-reboot.timer reboots this server at night. {outage}");
-        let fix = "systemctl disable --now baton-reboot.timer, and reboot it at a time of your choice. Or add a second balancer";
-        Some(Finding::of("reboots", node, problem, fix))
+        let fix = Fix::disable_unit("baton-reboot.timer")
+            .on(node)
+            .hint("add a second balancer, or reboot it at a time of your choice");
+        Some(FindingKind::Reboots.of_server(node, problem).fix(fix))
     };
-    seen.status.node.iter().filter(|_| seen.reboots_by_timer).filter_map(finding).collect()
+    seen.health
+        .nodes
+        .iter()
+        .filter(|node| node.reboots_by_timer)
+        .filter_map(|node| finding(&node.node))
+        .collect()
 }
 
 /// Returns whether the fault only follows from a daemon that does not run.
 fn is_silent(seen: &Observations, problem: &BalancerProblem) -> bool {
-    matches!(&problem.fault, BalancerFault::AgentUnreachable { server, .. } if seen.health.silent.contains(server))
+    matches!(&problem.fault, BalancerFault::AgentUnreachable { server, .. } if seen.is_away(server))
 }
 
 fn judge(
@@ -87,13 +96,16 @@ fn judge(
     node: &str,
     BalancerProblem { group, balancer, fault }: &BalancerProblem,
 ) -> Finding {
-    let command = balancer.apply_command(group, "/etc/haproxy/haproxy.cfg".as_ref());
+    let command = match balancer {
+        BalancerKind::Haproxy => Fix::apply_haproxy(group).on(node),
+        BalancerKind::Nginx => Fix::apply_nginx(group).on(node),
+    };
     let (program, unit) = (balancer.name(), balancer.name().to_lowercase());
-    let write = format!("on {node}: {command}");
+    let write = vec![command.clone()];
     let (problem, fix) = match fault {
         BalancerFault::Unreadable { reason } => (
             format!("the backend of group {group} cannot be read: {reason}"),
-            format!("on {node}: systemctl start {unit}, or, if it runs, {command}"),
+            vec![Fix::start_unit(unit).on(node), command.hint("if it runs")],
         ),
         BalancerFault::MissingServer { server } => {
             (format!("{program} sends nothing to {server}, which is in group {group}"), write)
@@ -119,20 +131,16 @@ fn judge(
                     } else {
                         Vec::from_iter(ports.iter().map(u16::to_string)).join(",")
                     };
-                    let selinux = match balancer {
-                        BalancerKind::Haproxy => {
-                            ". With SELinux, on the balancer: setsebool -P haproxy_connect_any on"
-                        }
-                        BalancerKind::Nginx => "",
-                    };
-                    (
-                        format!("{program} cannot connect to the agent-check of {server}{at}"),
-                        format!("{}{selinux}", seen.opening(server, *address, &ports, &[node])),
-                    )
+                    let mut fixes = seen.opening(server, *address, &ports, &[node]);
+                    fixes.extend(
+                        (*balancer == BalancerKind::Haproxy)
+                            .then(|| Fix::allow_haproxy().on(node).hint("with SELinux")),
+                    );
+                    (format!("{program} cannot connect to the agent-check of {server}{at}"), fixes)
                 }
             }
         }
-        BalancerFault::NotFollowed { problem, fix } => (problem.clone(), fix.clone()),
+        BalancerFault::NotFollowed { problem, fix } => (problem.clone(), vec![Fix::manual(fix)]),
         BalancerFault::Weight { server, weight } => (
             format!(
                 "the line of server {server} has weight {weight}: the agent-check needs weight 100"
@@ -140,12 +148,29 @@ fn judge(
             write,
         ),
     };
-    Finding::of("balancer", node, problem, fix)
+    let (topic, server) = match fault {
+        BalancerFault::Unreadable { .. } => ("unreadable".to_owned(), node),
+        BalancerFault::NotFollowed { problem, .. } => (problem.clone(), node),
+        BalancerFault::MissingServer { server } => (format!("missing on {node}"), server.as_str()),
+        BalancerFault::NoAgentCheck { server } => {
+            (format!("no agent-check on {node}"), server.as_str())
+        }
+        BalancerFault::AgentUnreachable { server, .. } => {
+            (format!("unreachable from {node}"), server.as_str())
+        }
+        BalancerFault::Weight { server, .. } => (format!("weight on {node}"), server.as_str()),
+    };
+    FindingKind::Balancer
+        .of_server(node, problem)
+        .in_group(group)
+        .on(server)
+        .about(topic)
+        .fixes(fix)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::three_servers;
+    use super::super::tests::{text, three_servers};
     use super::*;
 
     fn findings(fault: BalancerFault, silent: &[&str]) -> Vec<String> {
@@ -157,7 +182,7 @@ mod tests {
             ["127.0.0.1", "203.0.113.7", "10.0.0.7"].map(|it| it.parse().unwrap()).into();
         seen.health.nodes[0].balancer =
             vec![BalancerProblem { balancer: Default::default(), group: "web".to_owned(), fault }];
-        check(&seen).iter().map(Finding::to_text).collect()
+        check(&seen).iter().map(text).collect()
     }
 
     #[test]
@@ -176,7 +201,7 @@ mod tests {
             ports: vec![7401, 8000],
         };
         let closed = &findings(at("10.0.0.1"), &[])[0];
-        let advice = "web1 at 10.0.0.1\n    on web1: ufw allow proto tcp from 10.0.0.7 to any port 7401,8000,";
+        let advice = "web1 at 10.0.0.1\n    on web1: ufw allow proto tcp from 10.0.0.7 to any port 7401,8000\n";
         assert!(closed.contains(advice), "{closed}");
         let found = &findings(at("10.0.0.9"), &[])[0];
         assert!(

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{Finding, Observations};
+use super::Observations;
+use baton_api::finding::{Finding, FindingKind};
+use baton_api::fix::Fix;
 use baton_api::health::{DialFailure, Unreachable};
-
-const CHECK: &str = "connections";
+use baton_api::view::{NAMED_MAX, named};
 
 /// Names servers that do not answer, and ports that are closed, also if only in one direction.
 pub fn check(seen: &Observations) -> Vec<Finding> {
@@ -13,6 +14,30 @@ pub fn check(seen: &Observations) -> Vec<Finding> {
     let names = failed.map(|it| &it.node).chain(&seen.health.silent);
     let names: BTreeSet<_> = names.map(String::as_str).collect();
     names.into_iter().map(|name| judge(seen, name)).collect()
+}
+
+/// Names the servers that the leader or this one misses at this moment, unless one of the `causes` says why.
+pub(super) fn unexplained(seen: &Observations, causes: &[Finding]) -> Vec<Finding> {
+    let is_explained = |server: &str| {
+        seen.is_excused(server)
+            || causes
+                .iter()
+                .any(|cause| cause.kind == FindingKind::Silent && cause.servers == [server])
+    };
+    let silent = seen.status.silent.iter().flatten().map(String::as_str);
+    let silent = Vec::from_iter(silent.filter(|server| !is_explained(server)));
+    let unreachable = seen.status.unreachable.iter().filter(|failed| {
+        !failed
+            .node
+            .as_deref()
+            .is_some_and(|server| is_explained(server) || silent.contains(&server))
+    });
+    let unreachable = unreachable
+        .take(NAMED_MAX)
+        .map(|failed| FindingKind::Silent.says(failed).about(&failed.address));
+    let all = (!silent.is_empty())
+        .then(|| FindingKind::Silent.says(format!("no answer from {}", named(&silent))));
+    all.into_iter().chain(unreachable).map(|finding| finding.fix(Fix::doctor())).collect()
 }
 
 fn judge(seen: &Observations, name: &str) -> Finding {
@@ -35,45 +60,41 @@ fn judge(seen: &Observations, name: &str) -> Finding {
                     "the others know it at {}, and do not reach it there. Its address is {present}",
                     first.address
                 );
-                let fix = format!(
-                    "on {name}: correct or remove `advertise` in node.toml, then: baton config reload. Behind NAT, forward {}",
-                    port(first)
-                );
-                return Finding::of(CHECK, name, problem, fix);
+                return FindingKind::Connection
+                    .of_server(name, problem)
+                    .fix(
+                        Fix::reload_config()
+                            .on(name)
+                            .hint("correct or remove `advertise` in node.toml; then"),
+                    )
+                    .fix(Fix::manual(format!("behind NAT, forward {}", port(first))));
             }
             let back = |from: &&str| own.unreachable.iter().all(|it| it.node != *from);
-            Finding::of(CHECK, name, closed(name, &from, first, from.iter().any(back)), open(first))
+            FindingKind::Connection
+                .of_server(name, closed(name, &from, first, from.iter().any(back)))
+                .fixes(open(first))
         }
         (None, attempts) if attempts.iter().any(|(_, it)| it.failure == DialFailure::Refused) => {
-            let why = format!(
-                "on {name}: systemctl restart baton; if it stops again, as on a full disk: journalctl -u baton -n 20"
-            );
-            Finding::of(
-                CHECK,
-                name,
-                "the daemon does not run",
-                why + "; after the loss of its disk: baton server replace " + name,
-            )
+            FindingKind::Silent.of_server(name, "the daemon does not run").about("daemon").fixes([
+                Fix::restart_unit("baton").on(name),
+                Fix::journal("baton").on(name).hint("if it stops again"),
+                Fix::replace_server(name).hint("after the loss of its disk"),
+            ])
         }
         (None, [(_, first), ..]) => {
-            let problem = format!(
-                "no answer on {}: the server is off, or a firewall is in the way",
-                port(first)
-            );
-            Finding::of(
-                CHECK,
-                name,
-                problem,
-                format!(
-                    "start {name}, or {}\n    If {name} is lost for good: first baton recover, if {name} had the mesh's key, as the founding server does. Then, in any case: baton server replace {name}",
-                    open(first)
-                ),
-            )
+            let problem =
+                format!("the server is off, or a firewall is in the way of {}", port(first));
+            let recover = Fix::recover().hint(format!("if {name} is lost for good, and had the mesh's key as the founding server does, first"));
+            FindingKind::Silent
+                .of_server(name, problem)
+                .about("machine")
+                .fix(Fix::manual(format!("start {name}, or open that port to the other servers")))
+                .fixes(seen.status.node.as_ref().map(|here| recover.on(here)))
+                .fix(Fix::replace_server(name).hint("for a new machine"))
         }
-        (_, []) => {
-            let problem = "the daemon accepts connections, but does not answer";
-            Finding::of(CHECK, name, problem, format!("on {name}: baton doctor"))
-        }
+        (_, []) => FindingKind::Silent
+            .of_server(name, "the daemon accepts connections, but does not answer")
+            .fix(Fix::journal("baton").on(name)),
     }
 }
 
@@ -97,7 +118,7 @@ fn port(failed: &Unreachable) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::three_servers;
+    use super::super::tests::{text, three_servers};
     use super::*;
 
     /// Three servers, with `failures` as (from, to, failure). Servers in `silent` do not answer.
@@ -113,7 +134,7 @@ mod tests {
         }
         seen.health.nodes.retain(|node| !silent.contains(&node.node.as_str()));
         seen.health.silent = silent.iter().map(|name| (*name).to_owned()).collect();
-        check(&seen).iter().map(Finding::to_text).collect()
+        check(&seen).iter().map(text).collect()
     }
 
     #[test]
@@ -121,8 +142,8 @@ mod tests {
         let closed = DialFailure::NoAnswer;
         let found = findings(&[("lb1", "web2", closed.clone()), ("web1", "web2", closed)], &[]);
         let expected = "web2: tcp/7400 is open one way only: lb1 and web1 cannot connect to web2 (no answer)\n    \
-                        on web2: ufw allow proto tcp from 10.0.0.0 to any port 7400; \
- ufw allow proto tcp from 10.0.0.1 to any port 7400, or the same in another firewall";
+                        on web2: ufw allow proto tcp from 10.0.0.0 to any port 7400\n    \
+                        on web2: ufw allow proto tcp from 10.0.0.1 to any port 7400\n    or the same in another firewall";
         assert_eq!(found, [expected]);
     }
 

@@ -5,17 +5,18 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use super::Finding;
 use crate::disk::STATE_FILE;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
+use baton_api::finding::{Finding, FindingKind};
+use baton_api::fix::Fix;
 
 /// Files that only the daemon's user may read.
 const PRIVATE: [&str; 6] =
     ["node.key", "root.key", "signing.key", "signing.old", "mesh", STATE_FILE];
 
 /// Free space below which the daemon may be unable to write its state.
-const FULL_BELOW_BYTES: u64 = 4 * 1024 * 1024;
+pub(super) const FULL_BELOW_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Owner and permissions of a file.
 #[derive(Clone, Copy)]
@@ -42,14 +43,14 @@ fn judge(directory: Access, file: Access, path: &Path) -> Option<Finding> {
         let (owner, right) = (file.owner, directory.owner);
         (
             format!("{path} belongs to user {owner}, and not to user {right}"),
-            format!("chown {right} {path}"),
+            Fix::change_owner(right, &path),
         )
     } else if file.mode & 0o077 != 0 {
-        (format!("other users can read {path}"), format!("chmod 600 {path}"))
+        (format!("other users can read {path}"), Fix::make_private(&path))
     } else {
         return None;
     };
-    Some(Finding::of("permissions", "this server", problem, fix))
+    Some(FindingKind::Permissions.of_server("this server", problem).fix(fix))
 }
 
 /// Checks that the daemon runs.
@@ -66,18 +67,20 @@ pub fn check_daemon(caller: &Caller) -> Result<Option<Finding>, Failed> {
     let (problem, fix) = match caller.data_dir.join("mesh").exists() {
         true if is_full(&caller.data_dir) => (
             "the daemon does not run, and the disk of its data directory is full",
-            "make room there; the daemon then starts by itself",
+            vec![Fix::manual("make room there; the daemon then starts by itself")],
         ),
         true => (
             "the daemon does not run",
-            "systemctl restart baton; if it stops again: journalctl -u baton -n 20",
+            vec![Fix::restart_unit("baton"), Fix::journal("baton").hint("if it stops again")],
         ),
         false => (
             "is in no mesh yet",
-            "baton init NAME founds one; baton join joins one. On a laptop: baton connect USER@SERVER",
+            vec![Fix::manual(
+                "baton init NAME founds one; baton join joins one. On a laptop: baton connect USER@SERVER",
+            )],
         ),
     };
-    Ok(Some(Finding::of("daemon", "this server", problem, fix)))
+    Ok(Some(FindingKind::Daemon.of_server("this server", problem).fixes(fix)))
 }
 
 fn is_full(directory: &Path) -> bool {
@@ -94,7 +97,7 @@ mod tests {
         let directory = Access { owner: 0, mode: 0o711 };
         let found = |owner, mode| {
             let finding = judge(directory, Access { owner, mode }, Path::new("/d/node.key"));
-            finding.map(|finding| finding.fix)
+            finding.map(|finding| finding.fixes[0].to_text(&Default::default()))
         };
         assert_eq!(found(0, 0o100_600), None);
         assert_eq!(found(0, 0o100_640).as_deref(), Some("chmod 600 /d/node.key"));

@@ -1,63 +1,106 @@
-//! Check of the quorum.
+//! Problems of the mesh as a whole.
 
-use super::{Finding, Observations};
+use super::Observations;
+use baton_api::finding::{Finding, FindingKind};
+use baton_api::fix::Fix;
+use baton_api::view::{MaintenanceState, Status};
 
-/// Checks that the voters have a leader.
-pub fn quorum(seen: &Observations) -> Vec<Finding> {
+/// Explains why this server is in no mesh. All other problems follow from that.
+pub fn membership(status: &Status) -> Finding {
+    FindingKind::Membership.of_server("this server", status.why_no_member()).fix(
+        Fix::new_token()
+            .hint("open tcp/7400 on the servers of the mesh; for a new token, run there"),
+    )
+}
+
+pub fn check(seen: &Observations) -> Vec<Finding> {
     let status = &seen.status;
-    let silent = status.voters.iter().filter(|name| seen.health.silent.contains(name));
-    let silent: Vec<_> = silent.map(String::as_str).collect();
-    // A lost leader is still named for some seconds.
-    if status.leader.is_some() && silent.len() <= status.voters_to_spare {
-        return Vec::new();
+    let levels = status
+        .level
+        .iter()
+        .flat_map(|level| level.problems())
+        .map(|text| FindingKind::Level.says(text));
+    let copies = status.there_twice.iter().flatten().map(|name| {
+        FindingKind::Copy
+            .of_server(name, "runs twice, from a copied or restored disk, and gets no permit")
+            .fix(Fix::disable_unit("baton").hint("on the copy"))
+            .fix(Fix::manual(
+                "then delete /var/lib/baton there. The original takes its place again by itself",
+            ))
+    });
+    let failed = status.maintenance.iter().filter(|work| work.state == MaintenanceState::Failed);
+    let failed = failed.map(|work| FindingKind::Maintenance.says(work).on(&work.node));
+    quorum(seen)
+        .into_iter()
+        .chain(voters(status))
+        .chain(levels)
+        .chain(copies)
+        .chain(failed)
+        .collect()
+}
+
+fn quorum(seen: &Observations) -> Option<Finding> {
+    let status = &seen.status;
+    let silent =
+        Vec::from_iter(status.voters.iter().filter(|name| seen.health.silent.contains(name)));
+    // A lost leader is still named for some seconds. A self-check may be older than the return of its server.
+    if silent.len() <= status.voters_to_spare || status.connected >= status.members {
+        let problem = match (&status.leader, &status.silent) {
+            (None, _) => "there is no leader, so no permit can be granted",
+            (_, None) => {
+                "the leader does not answer, or runs an older version of baton, so this state may be old"
+            }
+            _ => return None,
+        };
+        return Some(FindingKind::Quorum.says(problem).fix(Fix::doctor()));
     }
+    let problem = format!(
+        "no quorum: {} of {} voters do not answer, so nothing can be deployed or rolled back from here. If only this server is cut off, the others still work",
+        silent.len(),
+        status.voters.len()
+    );
     // Nobody tells a removed server, and `baton recover` would make a second mesh there.
-    let first = "if this server was down or cut off, first run baton server list on another server. If this server is not listed there, it was \
-        removed: systemctl stop baton && rm -r /var/lib/baton, and add it again.\n    Otherwise, ";
-    let (problem, fix) = match silent.as_slice() {
-        [] => (
-            "no quorum: the voters elect no leader".to_owned(),
-            "journalctl -u baton -n 20".to_owned(),
-        ),
-        names => (
-            format!(
-                "no quorum: {} of {} voters do not answer, so nothing can be deployed or rolled back from here. If only this server is cut off, the others still work",
-                names.len(),
-                status.voters.len()
-            ),
-            format!(
-                "{first}on {}: systemctl start baton; if they are lost for good, here: baton recover",
-                names.join(" and ")
-            ),
-        ),
+    let caution = "if this server was down or cut off, first run baton server list on another server. If this server is not listed there, it was \
+        removed: stop its daemon, delete /var/lib/baton, and add it again";
+    let starts = silent.iter().map(|name| Fix::start_unit("baton").on(name));
+    let recover =
+        Fix::recover().on(status.node.as_ref()?).hint("otherwise, if they are lost for good");
+    Some(FindingKind::Quorum.says(problem).fixes(starts).fixes([Fix::manual(caution), recover]))
+}
+
+fn voters(status: &Status) -> Option<Finding> {
+    let fix = match status.connected {
+        ..=2 => Fix::add_server().hint("to add a server"),
+        _ => Fix::manual("further servers are about to vote"),
     };
-    vec![Finding::general("quorum", problem, fix)]
+    let problem = format!("of the voters, {}", status.to_spare());
+    (status.members > 1 && status.voters_to_spare == 0)
+        .then(|| FindingKind::Voters.says(problem).fix(fix))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge;
-    use super::super::tests::three_servers;
+    use super::super::tests::{text, three_servers};
     use super::*;
 
     #[test]
     fn without_a_leader_the_silent_voters_are_named() {
         let mut seen = three_servers();
-        assert_eq!(quorum(&seen), []);
-        seen.status.leader = None;
+        assert_eq!(check(&seen), []);
+        (seen.status.leader, seen.status.connected) = (None, 1);
         seen.health.silent = vec!["lb1".to_owned(), "web2".to_owned()];
-        let found = quorum(&seen)[0].to_text();
+        let found = text(&check(&seen)[0]);
         assert!(found.starts_with("no quorum: 2 of 3 voters do not answer"), "{found}");
-        assert!(found.contains("on lb1 and web2: systemctl start baton"), "{found}");
-        assert!(found.ends_with("lost for good, here: baton recover"), "{found}");
+        assert!(found.contains("on web2: systemctl start baton"), "{found}");
+        assert!(found.ends_with("lost for good, on web1: baton recover"), "{found}");
     }
 
     #[test]
     fn two_servers_need_a_witness_and_one_alone_does_not() {
         let mut seen = three_servers();
         (seen.status.members, seen.status.connected, seen.status.voters_to_spare) = (2, 2, 0);
-        assert!(judge(&seen)[0].fix.contains("--witness"));
+        assert!(text(&check(&seen)[0]).contains("--witness"));
         seen.status.members = 1;
-        assert_eq!(judge(&seen), []);
+        assert_eq!(check(&seen), []);
     }
 }

@@ -1,100 +1,120 @@
-//! The one set of rules that says whether all is well.
+//! The rules that make the list of problems, from the state of the mesh and the self-check of each server.
 //!
-//! * `state`: rules about the state of the mesh. They are quick, and give the notices of `baton status`, the web page and the metrics
-//! * `mesh`, [`connections`], `servers`, `balancer`: rules that also need the self-check of each server; `files`: those for a server
-//!   without a daemon. Only `baton doctor` waits for these
-//!
-//! `baton doctor` runs all of them, so it has a finding whenever `baton status` has a problem.
+//! * `mesh`, [`connections`], `servers`, `groups`, `balancer`, `followers`, `sites`: the rules; `files`: those for a server without a daemon
+//! * `remarks`: activities and advice, which are no problems; `examination`: `baton doctor`, which applies the rules to fresh facts
 
 mod balancer;
 pub mod connections;
+mod examination;
 mod files;
+mod followers;
+mod groups;
 mod mesh;
+mod remarks;
 mod servers;
-mod state;
+pub(super) mod sites;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::Path;
-use std::time::{Duration, Instant};
 
 use baton_protocol::agent::reach::is_private;
-use futures::future::join_all;
-use serde::Serialize;
+use baton_protocol::monitor::problems::Tracker;
 
-use baton_api::caller::Caller;
-use baton_api::client::Client;
-use baton_api::exit::Failed;
-use baton_api::health::MeshHealth;
-use baton_api::view::{SiteView, Status};
+use baton_api::finding::Finding;
+use baton_api::fix::{Fix, Reader};
+use baton_api::health::{MeshHealth, NodeHealth};
+use baton_api::view::Status;
+pub use examination::{Examination, WordedFinding, examine};
 
-/// Problem, and the way to correct it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
-    /// Name of the check, for scripts.
-    pub check: &'static str,
-    /// Server or group that has the problem, if it is a single one.
-    pub subject: Option<String>,
-    /// Description.
-    pub problem: String,
-    /// Command that corrects the problem, and where to run it.
-    pub fix: String,
-}
+type Rule = fn(&Observations) -> Vec<Finding>;
 
-impl Finding {
-    fn of(check: &'static str, subject: &str, problem: impl ToString, fix: impl ToString) -> Self {
-        let (problem, fix) = (problem.to_string(), fix.to_string());
-        Self { check, subject: Some(subject.to_owned()), problem, fix }
-    }
+/// Rules whose findings hold at once.
+const CERTAIN: [Rule; 10] = [
+    mesh::check,
+    servers::disks,
+    servers::services,
+    servers::variables,
+    servers::notifications,
+    servers::refused_groups,
+    followers::obstacles,
+    balancer::reboots,
+    balancer::nginx_faults,
+    groups::check,
+];
 
-    fn general(check: &'static str, problem: impl ToString, fix: impl ToString) -> Self {
-        Self { check, subject: None, problem: problem.to_string(), fix: fix.to_string() }
-    }
+/// Rules that may catch a server in the middle of a change. Their findings need a second look.
+const DOUBTFUL: [Rule; 6] = [
+    connections::check,
+    servers::clocks,
+    servers::versions,
+    balancer::check,
+    followers::absences,
+    sites::check,
+];
 
-    /// Returns the finding in two lines.
-    pub fn to_text(&self) -> String {
-        let subject = self.subject.as_ref().map(|it| format!("{it}: ")).unwrap_or_default();
-        format!("{subject}{}\n    {}", self.problem, self.fix)
-    }
-}
-
-/// Time in which the voters elect a leader, with a margin.
-const ELECTED_WITHIN: Duration = Duration::from_secs(10);
-
-/// Link that exists while the package's timer for reboots is enabled.
-const REBOOT_TIMER: &str = "/etc/systemd/system/timers.target.wants/baton-reboot.timer";
-
-/// State of the mesh that the checks judge.
+/// State of the mesh that the rules judge.
 pub struct Observations {
     /// State of the mesh.
     pub status: Status,
     /// Self-checks of the servers.
     pub health: MeshHealth,
-    /// Whether the package's timer for reboots is enabled on this server.
-    pub reboots_by_timer: bool,
 }
 
 impl Observations {
-    /// Asks the daemon, which asks all others. Takes some seconds if a server does not answer.
-    pub async fn collect(client: &Client) -> Result<Self, Failed> {
-        let status = client.status().await?;
-        let health = client.health().await?;
-        Ok(Self { status, health, reboots_by_timer: Path::new(REBOOT_TIMER).is_symlink() })
+    /// Returns the problems, one for each server, the most urgent first.
+    pub(super) fn judge(&self, is_confirmed: impl Fn(&Finding) -> bool) -> Vec<Finding> {
+        if self.status.node.is_none() {
+            return vec![mesh::membership(&self.status)];
+        }
+        let doubtful = DOUBTFUL.iter().flat_map(|rule| rule(self));
+        let mut found = Vec::from_iter(doubtful.filter(|finding| {
+            is_confirmed(finding) && !finding.servers.iter().any(|server| self.is_excused(server))
+        }));
+        found.extend(connections::unexplained(self, &found));
+        found.extend(CERTAIN.iter().flat_map(|rule| rule(self)));
+        found.sort_by_key(|finding| finding.severity);
+        found
     }
 
-    /// Like [`Self::collect`], but gives a majority that answers the time to elect its leader. The advice for a lost quorum would do harm there.
-    async fn after_election(client: &Client) -> Result<Self, Failed> {
-        let until = Instant::now() + ELECTED_WITHIN;
-        loop {
-            let is_last = Instant::now() >= until;
-            let seen = Self::collect(client).await?;
-            let Status { leader, voters, .. } = &seen.status;
-            let answering = voters.iter().filter(|it| !seen.health.silent.contains(it)).count();
-            if leader.is_some() || answering * 2 <= voters.len() || is_last {
-                return Ok(seen);
-            }
-            tokio::time::sleep(ELECTED_WITHIN / 10).await;
+    /// Returns the status with its problems and notices.
+    pub(super) fn into_status(self, tracker: &Tracker<Finding>) -> Status {
+        let mut problems = self.judge(|finding| tracker.is_confirmed(&finding.id()));
+        for problem in &mut problems {
+            problem.since = tracker.since(&problem.id()).map(|since| since.0);
         }
+        let (notices, problems) = (remarks::of(&self), Finding::merged(problems));
+        let mut status = Status { notices, problems, ..self.status };
+        status.word_problems(&Reader::default());
+        status
+    }
+
+    /// Whether a server is known to be away for a reason: its maintenance, or a baton that is too old.
+    fn is_excused(&self, server: &str) -> bool {
+        self.status.maintenance.iter().any(|work| work.node == server && work.permit.is_some())
+            || self.status.level.iter().flat_map(|level| &level.too_old).any(|old| old == server)
+    }
+
+    /// Whether nothing new is known of a server.
+    pub(super) fn is_away(&self, server: &str) -> bool {
+        self.is_excused(server)
+            || self
+                .health
+                .silent
+                .iter()
+                .chain(self.status.silent.iter().flatten())
+                .any(|name| name == server)
+    }
+
+    /// Returns facts of each server. Those of this one come from the status, which is newer than its self-check.
+    fn of_each<'a, T>(
+        &'a self,
+        own: &'a [T],
+        of: fn(&NodeHealth) -> &Vec<T>,
+    ) -> impl Iterator<Item = (&'a str, &'a T)> {
+        let here = self.status.node.as_deref().unwrap_or_default();
+        let others = self.health.nodes.iter().filter(move |node| node.node != here);
+        let others =
+            others.flat_map(move |node| of(node).iter().map(|fact| (node.node.as_str(), fact)));
+        own.iter().map(move |fact| (here, fact)).chain(others)
     }
 
     /// Returns the addresses that a server has of the same family, if it says that `address` is not among them.
@@ -106,7 +126,7 @@ impl Observations {
     }
 
     /// Returns the commands that open ports of a server, whose address is `at`, to the servers `from` and to nobody else.
-    fn opening(&self, server: &str, at: Option<IpAddr>, ports: &str, from: &[&str]) -> String {
+    fn opening(&self, server: &str, at: Option<IpAddr>, ports: &str, from: &[&str]) -> Vec<Fix> {
         let bits = |ip: IpAddr| match ip {
             IpAddr::V4(ip) => ip.to_ipv6_mapped().to_bits(),
             IpAddr::V6(ip) => ip.to_bits(),
@@ -124,106 +144,29 @@ impl Observations {
             };
             let source = own.filter(may_be).min_by_key(distance);
             let source = source.map_or_else(|| format!("ADDRESS_OF_{name}"), ToString::to_string);
-            format!("ufw allow proto tcp from {source} to any port {ports}")
+            Fix::open_ports(source, ports).on(server)
         };
-        format!(
-            "on {server}: {}, or the same in another firewall",
-            Vec::from_iter(from.iter().map(rule)).join("; ")
-        )
+        from.iter().map(rule).chain([Fix::manual("or the same in another firewall")]).collect()
     }
-}
-
-/// Result of `baton doctor`.
-#[derive(Debug, Serialize)]
-pub struct Examination {
-    /// Whether there is no finding.
-    pub well: bool,
-    /// Problems.
-    pub findings: Vec<Finding>,
-    /// Limits of what baton can see or do here. They are no problems.
-    pub advice: Vec<String>,
-    /// Front page of each group that has a release, through each of its balancers.
-    pub sites: BTreeMap<String, Vec<SiteView>>,
-}
-
-/// Checks this server, and with the help of the others the whole mesh.
-pub async fn examine(caller: &Caller) -> Result<Examination, Failed> {
-    let (mut findings, mut advice) = (files::check(&caller.data_dir), Vec::new());
-    let mut sites = BTreeMap::new();
-    match files::check_daemon(caller)? {
-        Some(finding) => findings.push(finding),
-        None => {
-            let seen = Observations::after_election(&caller.client).await?;
-            findings.extend(judge(&seen));
-            sites = sites_of(&caller.client, &seen.status).await;
-            // Any other finding is more likely the cause.
-            if findings.is_empty() {
-                findings.extend(
-                    sites.iter().flat_map(|(group, all)| balancer::broken_sites(group, all)),
-                );
-            }
-            advice.extend(seen.status.caveats());
-            advice.extend(balancer::http_checks(&seen));
-            advice.extend(balancer::advice(&seen));
-            advice.extend(servers::unclear_variables(&seen));
-            advice.extend(servers::open_pages(&seen));
-        }
-    }
-    Ok(Examination { well: findings.is_empty(), findings, advice, sites })
-}
-
-async fn sites_of(client: &Client, status: &Status) -> BTreeMap<String, Vec<SiteView>> {
-    let groups = status.groups.iter().filter(|it| it.version.is_some() && !it.watchers.is_empty());
-    let asked =
-        groups.map(async |it| (it.name.clone(), client.sites(&it.name).await.unwrap_or_default()));
-    join_all(asked).await.into_iter().collect()
 }
 
 /// Status whose notices follow from the rules here.
 pub trait WithNotices {
-    /// Computes the notices from the other fields.
+    /// Computes the problems and the notices from the other fields alone.
     #[must_use]
     fn with_notices(self) -> Self;
 }
 
 impl WithNotices for Status {
     fn with_notices(self) -> Self {
-        let notices = state::judge(&self).into_iter().map(|it| it.notice).collect();
-        Self { notices, ..self }
+        Observations { status: self, health: MeshHealth::default() }
+            .into_status(&Tracker::default())
     }
-}
-
-fn judge(seen: &Observations) -> Vec<Finding> {
-    let by_state = state::judge(&seen.status);
-    if seen.status.node.is_none() {
-        // All other problems follow from this one, which comes first.
-        return by_state.into_iter().filter_map(|it| it.finding).take(1).collect();
-    }
-    let checks = [
-        mesh::quorum,
-        connections::check,
-        servers::clocks,
-        servers::disks,
-        servers::services,
-        servers::variables,
-        servers::followers,
-        servers::notifications,
-        servers::versions,
-        balancer::check,
-        balancer::failed_checks,
-        balancer::reboots,
-    ];
-    let causes: Vec<_> = checks.into_iter().flat_map(|check| check(seen)).collect();
-    let unexplained = by_state
-        .into_iter()
-        .filter(|it| causes.iter().all(|cause| !it.explained_by.contains(&cause.check)));
-    let unexplained: Vec<_> = unexplained.filter_map(|it| it.finding).collect();
-    [causes, unexplained].concat()
 }
 
 #[cfg(test)]
 mod tests {
-    use baton_api::health::NodeHealth;
+    use baton_protocol::time::UnixTime;
     use serde_json::json;
 
     use super::*;
@@ -237,49 +180,58 @@ mod tests {
         });
         let node = |name: &str| NodeHealth { node: name.to_owned(), ..NodeHealth::default() };
         Observations {
-            reboots_by_timer: false,
             status: serde_json::from_value(status).unwrap(),
             health: MeshHealth { nodes: names.map(node).into(), silent: Vec::new() },
         }
     }
 
-    #[test]
-    fn three_servers_without_a_problem_are_well() {
-        assert_eq!(judge(&three_servers()), []);
+    /// Returns a finding as `baton doctor` prints it on a server.
+    pub fn text(finding: &Finding) -> String {
+        WordedFinding::new(finding, &Reader::default()).to_text()
     }
 
     #[test]
-    fn doctor_has_a_finding_for_each_problem_of_the_status() {
-        let changes: [fn(&mut Status); 7] = [
-            |it| it.node = None,
-            |it| it.leader = None,
-            |it| it.silent = None,
-            |it| it.silent = Some(vec!["web2".to_owned()]),
-            |it| it.there_twice = Some(vec!["web2".to_owned()]),
-            |it| it.refused_groups.push("the token does not allow billing".to_owned()),
-            |it| it.undelivered.push("notifications to chat fail".to_owned()),
+    fn doctor_and_status_have_the_same_problems() {
+        let changes: [fn(&mut Observations); 8] = [
+            |seen| seen.status.node = None,
+            |seen| seen.status.leader = None,
+            |seen| seen.status.silent = None,
+            |seen| seen.status.silent = Some(vec!["web2".to_owned()]),
+            |seen| seen.status.there_twice = Some(vec!["web2".to_owned()]),
+            |seen| seen.status.refused_groups.push("the token does not allow billing".to_owned()),
+            |seen| seen.health.nodes[2].undelivered.push("notifications to chat fail".to_owned()),
+            |seen| seen.health.nodes[0].lacks_room = true,
         ];
-        assert_eq!(three_servers().status.with_notices().verdict(), "All is well");
+        assert_eq!(three_servers().into_status(&Tracker::default()).verdict(), "All is well");
         for change in changes {
             let mut seen = three_servers();
-            change(&mut seen.status);
-            assert_eq!(seen.status.clone().with_notices().verdict(), "1 problem needs you");
-            assert_eq!(judge(&seen).len(), 1, "{:?}", judge(&seen));
+            change(&mut seen);
+            let found = seen.judge(|_| true);
+            let status = seen.into_status(&Tracker::default());
+            assert_eq!(
+                (status.verdict().as_str(), status.problems),
+                ("1 problem needs you", found)
+            );
         }
     }
 
     #[test]
-    fn doctor_names_the_cause_in_place_of_the_symptom() {
-        let mut seen = three_servers();
-        (seen.status.silent, seen.health.silent) =
-            (Some(vec!["web2".to_owned()]), vec!["web2".to_owned()]);
-        let [finding] = judge(&seen).try_into().unwrap();
-        assert_eq!(finding.problem, "the daemon accepts connections, but does not answer");
-    }
-
-    #[test]
-    fn a_finding_names_the_server_the_problem_and_the_command() {
-        let finding = Finding::of("disk", "web1", "the disk is full", "on web1: apt-get clean");
-        assert_eq!(finding.to_text(), "web1: the disk is full\n    on web1: apt-get clean");
+    fn a_cause_takes_the_place_of_its_symptom_at_the_second_look() {
+        let mut tracker = Tracker::default();
+        let said = [0, 10].map(|at| {
+            let mut seen = three_servers();
+            (seen.status.silent, seen.health.silent) =
+                (Some(vec!["web2".to_owned()]), vec!["web2".to_owned()]);
+            let found = seen.judge(|_| true).into_iter().map(|finding| (finding.id(), finding));
+            tracker.observe(UnixTime(at), found.collect(), |_| false);
+            Vec::from_iter(seen.into_status(&tracker).problems.iter().map(Finding::summary))
+        });
+        assert_eq!(
+            said,
+            [
+                ["no answer from web2"],
+                ["no answer from web2: the daemon accepts connections, but does not answer"]
+            ]
+        );
     }
 }

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use baton_protocol::id::GroupName;
 
-use super::{Finding, Observations};
-use baton_api::health::{FollowerState, Gravity, NodeHealth, ServiceProblem, VariablesProblem};
-use baton_api::view::{Plan, bytes};
+use super::Observations;
+use super::files::FULL_BELOW_BYTES;
+use baton_api::finding::{Finding, FindingKind};
+use baton_api::fix::Fix;
+use baton_api::health::{Disk, Gravity, NodeHealth, ServiceProblem, VariablesProblem};
+use baton_api::view::{Plan, ServiceState, bytes};
 
 /// Free space below which a disk is nearly full. A release with its unpacked files often needs that much.
 const DISK_FREE_MIN: u64 = 1 << 30;
@@ -28,74 +31,104 @@ pub fn clocks(seen: &Observations) -> Vec<Finding> {
         let seconds = ahead.unsigned_abs() / 1_000;
         let direction = if ahead > 0 { "ahead of" } else { "behind" };
         let problem = format!("the clock is {seconds} s {direction} that of the other servers");
-        let fix = format!("on {}: timedatectl set-ntp true", node.node);
+        let fix = Fix::synchronize_clock().on(&node.node);
         let differs = ahead.unsigned_abs() > CLOCK_DIFFERENCE_MAX_MS;
-        differs.then(|| Finding::of("clocks", &node.node, problem, fix))
+        differs.then(|| FindingKind::Clock.of_server(&node.node, problem).fix(fix))
     };
     nodes.iter().filter_map(finding).collect()
 }
 
-/// Names servers whose disk is nearly full.
+/// Names disks that are full, or nearly so.
 pub fn disks(seen: &Observations) -> Vec<Finding> {
-    let finding = |node: &NodeHealth| {
-        if let Some(free) = node.disk_free_inodes.filter(|free| *free < INODES_FREE_MIN) {
-            let problem =
-                format!("the disk of the data directory is running out of inodes: {free} are free");
-            let fix = format!(
-                "on {}: to see what uses them: du --inodes -xd2 $(stat -c %m /var/lib/baton) | sort -h | tail",
-                node.node
+    let of_server = |node: &NodeHealth| {
+        // An older daemon tells only of one disk, and not its size.
+        let only = node.disk_free_bytes.filter(|_| node.disks.is_empty()).map(|free_bytes| Disk {
+            path: "/".to_owned(),
+            has_data: true,
+            bytes: 4 * DISK_FREE_MIN,
+            free_bytes,
+            inodes: 4 * INODES_FREE_MIN,
+            free_inodes: node.disk_free_inodes.unwrap_or(u64::MAX),
+        });
+        let mut found = Vec::from_iter(
+            node.disks.iter().chain(&only).filter_map(|disk| shortage(&node.node, disk)),
+        );
+        if found.is_empty() && node.lacks_room {
+            found.push(
+                FindingKind::Disk
+                    .of_server(&node.node, "the disk or the quota of the data directory is full"),
             );
-            return Some(Finding::of("disks", &node.node, problem, fix));
         }
-        let free = node.disk_free_bytes.filter(|free| *free < DISK_FREE_MIN)?;
-        let (free, least) = (bytes(free), bytes(DISK_FREE_MIN));
-        let problem = format!(
-            "the disk of the data directory is nearly full: {free} are free, less than {least}"
-        );
-        let fix = format!(
-            "on {}: to see what fills it: du -xahd2 $(stat -c %m /var/lib/baton) | sort -h | tail",
-            node.node
-        );
-        Some(Finding::of("disks", &node.node, problem, fix))
+        found
     };
-    seen.health.nodes.iter().filter_map(finding).collect()
+    seen.health.nodes.iter().flat_map(of_server).collect()
 }
 
-/// Names servers that cannot deploy the latest push or release.
-pub fn followers(seen: &Observations) -> Vec<Finding> {
-    let finding = |node: &str, FollowerState { group, obstacle, .. }: &FollowerState| {
-        let problem = format!("cannot deploy what it follows for {group}: {}", obstacle.as_ref()?);
-        let fix = format!("on {node}: journalctl -u baton-follow@{group} -n 50");
-        Some(Finding::of("follow", node, problem, fix))
+fn shortage(server: &str, disk: &Disk) -> Option<Finding> {
+    let Disk { path, free_inodes, .. } = disk;
+    let least = if disk.has_data { DISK_FREE_MIN } else { DISK_FREE_MIN.min(disk.bytes / 10) };
+    let (state, fix) = if *free_inodes < INODES_FREE_MIN.min(disk.inodes / 4) {
+        (
+            format!("running out of inodes: {free_inodes} are free"),
+            Fix::large_directories(disk.inodes / 50, path),
+        )
+    } else if disk.free_bytes < least {
+        let state = match disk.free_bytes < FULL_BELOW_BYTES {
+            true => "full".to_owned(),
+            false => format!(
+                "nearly full: {} are free, less than {}",
+                bytes(disk.free_bytes),
+                bytes(least)
+            ),
+        };
+        (state, Fix::large_files(disk.bytes / 50 / 1024, path))
+    } else {
+        return None;
     };
-    let nodes = seen.health.nodes.iter();
-    nodes.flat_map(|node| node.followers.iter().filter_map(|it| finding(&node.node, it))).collect()
+    let name = if disk.has_data { "the data directory" } else { path };
+    Some(
+        FindingKind::Disk
+            .of_server(server, format!("the disk of {name} is {state}"))
+            .about(path)
+            .fix(fix.on(server).hint("to see what fills it")),
+    )
 }
 
 /// Names servers that fail to send notifications.
 pub fn notifications(seen: &Observations) -> Vec<Finding> {
-    let finding = |node: &str, text: &str| {
-        let problem = text.split(". To try again").next().unwrap_or_default();
-        Finding::of(
-            "notifications",
-            node,
-            problem,
-            format!("on {node}, to try again: baton notify"),
-        )
-    };
-    let nodes = seen.health.nodes.iter();
-    nodes.flat_map(|node| node.undelivered.iter().map(|it| finding(&node.node, it))).collect()
+    let mut found = Vec::new();
+    for NodeHealth { node, notification_errors, undelivered, .. } in &seen.health.nodes {
+        found.extend(notification_errors.iter().map(|(destination, error)| {
+            FindingKind::Notifications
+                .of_server(node, format!("notifications to {destination} fail: {error}"))
+                .about(destination)
+                .fix(Fix::notify().on(node).hint("to try again"))
+        }));
+        // An older daemon has only sentences.
+        let sentences = undelivered.iter().filter(|_| notification_errors.is_empty());
+        found.extend(sentences.map(|text| FindingKind::Notifications.of_server(node, text)));
+    }
+    found
+}
+
+/// Names servers that may not take part in a group of their configuration.
+pub fn refused_groups(seen: &Observations) -> Vec<Finding> {
+    let all = seen.of_each(&seen.status.refused_groups, |node| &node.refused_groups);
+    all.map(|(server, why)| FindingKind::RefusedGroup.of_server(server, why).about(why)).collect()
 }
 
 /// Names lines of variables that a service does not get, or that keep it from starting.
 pub fn variables(seen: &Observations) -> Vec<Finding> {
-    let finding = |(node, group, problem): (&String, _, &VariablesProblem)| {
-        Finding::of(
-            "variables",
-            node,
-            &problem.text,
-            format!("on {node}, correct that. Then: baton restart -g {group}"),
-        )
+    let finding = |(node, group, problem): (&String, &GroupName, &VariablesProblem)| {
+        let restart = seen
+            .status
+            .group(group)
+            .map(|group| super::groups::restart(group).hint("correct that; then"));
+        FindingKind::Variables
+            .of_server(node, &problem.text)
+            .in_group(group.as_str())
+            .about(&problem.text)
+            .fixes(restart)
     };
     variables_problems(seen)
         .filter(|(.., it)| it.gravity != Gravity::Unclear)
@@ -146,30 +179,52 @@ pub fn versions(seen: &Observations) -> Vec<Finding> {
         .map(|(version, names)| format!("{version} on {}", names.join(", ")))
         .collect();
     let problem = format!("the servers run different versions of baton: {}", places.join("; "));
-    Vec::from_iter(
-        (places.len() > 1).then(|| Finding::general("versions", problem, "baton upgrade FILE")),
-    )
+    let is_left_so = places.len() > 1 && seen.status.maintenance.is_empty();
+    Vec::from_iter(is_left_so.then(|| FindingKind::Versions.says(problem).fix(Fix::upgrade())))
 }
 
-/// Names services that are not ready.
+/// Names services that are not ready, and of which the leader tells no reason: those of new servers, or all if there is no leader.
 pub fn services(seen: &Observations) -> Vec<Finding> {
     let finding = |node: &str, service: &ServiceProblem| {
-        let ServiceProblem { group, reason, was_ready, failed_unit } = service;
+        let ServiceProblem { group, reason, was_ready, .. } = service;
+        let known =
+            seen.status.groups.iter().find(|view| view.name == *group && view.serving.is_some());
+        if known.is_some_and(|view| {
+            view.states.get(node) != Some(&ServiceState::Down)
+                || view.unavailable.contains_key(node)
+        }) {
+            return None;
+        }
         let state = if *was_ready { "is not ready" } else { "never got ready" };
         let problem = format!("the service of group {group} {state}: {reason}");
-        let restart = failed_unit
-            .as_ref()
-            .map(|unit| format!(". When the cause is mended: systemctl restart {unit}"));
-        let fix = format!("on {node}: baton logs -g {group}{}", restart.unwrap_or_default());
-        Finding::of("services", node, problem, fix)
+        Some(
+            FindingKind::Service
+                .of_server(node, problem)
+                .in_group(group)
+                .fixes(service_fixes(seen, node, group)),
+        )
     };
     let nodes = seen.health.nodes.iter();
-    nodes.flat_map(|node| node.services.iter().map(|it| finding(&node.node, it))).collect()
+    nodes.flat_map(|node| node.services.iter().filter_map(|it| finding(&node.node, it))).collect()
+}
+
+/// Returns the steps for a service that its own server has found not to be ready.
+pub fn service_fixes(seen: &Observations, server: &str, group: &str) -> Vec<Fix> {
+    let own =
+        seen.health.nodes.iter().filter(|node| node.node == server).flat_map(|node| &node.services);
+    let steps = own.filter(|service| service.group == group).flat_map(|service| {
+        let restart = service
+            .failed_unit
+            .iter()
+            .map(|unit| Fix::restart_unit(unit).on(server).hint("when the cause is mended"));
+        [Fix::logs(group).hint("for the cause")].into_iter().chain(restart)
+    });
+    steps.collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::three_servers;
+    use super::super::tests::{text, three_servers};
     use super::*;
 
     #[test]
@@ -181,7 +236,7 @@ mod tests {
         let found = clocks(&seen);
         assert_eq!(found.len(), 1, "{found:?}");
         let start = "web1: the clock is 3600 s behind that of the other servers\n";
-        assert!(found[0].to_text().starts_with(start), "{found:?}");
+        assert!(text(&found[0]).starts_with(start), "{found:?}");
     }
 
     #[test]
@@ -204,9 +259,9 @@ mod tests {
             was_ready: false,
             failed_unit: Some("shop.service".to_owned()),
         }];
-        let found = services(&seen)[0].to_text();
+        let found = text(&services(&seen)[0]);
         let expected = "web2: the service of group web never got ready: connection refused\n    \
-                        on web2: baton logs -g web. When the cause is mended: systemctl restart shop.service";
+                        for the cause: baton logs -g web\n    when the cause is mended, on web2: systemctl restart shop.service";
         assert_eq!(found, expected);
     }
 }

@@ -11,7 +11,8 @@ use baton_protocol::id::{GroupName, LogIndex};
 use baton_protocol::limits::CONTROL_FRAME_BYTES_MAX;
 
 use super::{Body, Node, Reply, look, parsed};
-use crate::monitor::{build_jobs, builder};
+use crate::monitor::builder;
+use crate::monitor::query::Query;
 use baton_api::build_job::{BuildMessage, BuilderView};
 use baton_api::problem::Problem;
 use baton_service::systemd;
@@ -66,7 +67,7 @@ pub(crate) async fn call(
         return Err(Problem::refused("the call is too large, or for another group"));
     }
     let answer =
-        node.ask(call.builder, [build_jobs::QUESTION, &frame].concat(), ANSWERS_WITHIN).await;
+        node.ask(call.builder, Query::Build(frame.to_vec()).encode(), ANSWERS_WITHIN).await;
     let answer = answer.ok_or_else(|| {
         Problem::busy(format!("the server that builds for {group} does not answer"))
     })?;

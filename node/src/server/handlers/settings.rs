@@ -15,6 +15,7 @@ use baton_protocol::trust::key::SecretKey;
 
 use super::{Body, Node, Reply, look, operate, parsed};
 use crate::driver::NodeHandle;
+use crate::monitor::query::Query;
 use crate::monitor::{builder, fitness};
 use crate::reload::Reloader;
 use baton_api::problem::{Problem, ProblemKind};
@@ -87,7 +88,7 @@ pub(crate) async fn set_up_balancer(
     });
     let id =
         found.await?.0.ok_or_else(|| Problem::refused(format!("there is no server {name}")))?;
-    let question = serde_json::to_vec(&Invitation { set_up_balancer }).map_err(Problem::busy)?;
+    let question = Query::Invitation(Invitation { set_up_balancer }).encode();
     let answer = node
         .ask(id, question, ANSWERS_WITHIN)
         .await

@@ -20,7 +20,7 @@ fn tone(status: &Status) -> &'static str {
         (has(status, Level::Problem), "down"),
         (rollouts().any(|it| it.goes_back), "back"),
         (rollouts().any(|it| it.awaits_approval), "due"),
-        (status.unseen().is_some(), "partly"),
+        (status.caveats().next().is_some(), "partly"),
     ];
     tones.into_iter().find_map(|(applies, tone)| applies.then_some(tone)).unwrap_or("good")
 }

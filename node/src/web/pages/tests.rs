@@ -93,6 +93,9 @@ fn a_promotion_during_the_watch_is_named_so() {
 #[test]
 fn only_a_mesh_that_is_seen_to_be_well_is_green() {
     let mut overview = canary(json!({}));
+    assert_has(&shown("/", &overview), &["verdict partly"]);
+    let answer = baton_api::view::SiteView { status: Some(200), ..Default::default() };
+    overview.status.sites.entry("web".to_owned()).or_default().views.push(answer);
     assert_has(&shown("/", &overview), &["verdict good", ">All is well<"]);
     overview.status.groups[0].blind_spot = Some("no node reads its balancer".to_owned());
     assert_has(&shown("/", &overview), &["verdict partly", "as far as baton can see"]);

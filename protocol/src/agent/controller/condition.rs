@@ -23,7 +23,11 @@ impl ServiceController {
             shortage: self.active.shortage.filter(|_| spare.is_none()),
             spare,
             assets: self.assets_report(),
-            worker_failure: self.active.workers.failure(),
+            worker_failure: self
+                .active
+                .workers
+                .failure()
+                .or_else(|| self.active.worker_relapses.failure()),
             failing: self.failing(),
             crashes: self.crashes.clone(),
             foreign_port: self.active.foreign_port.clone(),

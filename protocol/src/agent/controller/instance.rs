@@ -15,7 +15,7 @@ use super::ailment::Ailment;
 use super::hooks::HookRun;
 use super::output::{Balance, ControllerOutput, ServiceAction};
 use super::visit::Visitor;
-use super::workers::WorkerHealth;
+use super::workers::{WorkerHealth, WorkerRelapses};
 
 /// Instance of a service.
 #[derive(Debug)]
@@ -45,6 +45,7 @@ pub(super) struct Instance {
     pub(super) weight: Weight,
     pub(super) hook: Option<HookRun>,
     pub(super) workers: WorkerHealth,
+    pub(super) worker_relapses: WorkerRelapses,
     pub(super) visitor: Visitor,
 }
 
@@ -67,6 +68,7 @@ impl Instance {
             weight: Weight::FULL,
             hook: None,
             workers: WorkerHealth::default(),
+            worker_relapses: WorkerRelapses::default(),
             visitor: Visitor::default(),
         }
     }

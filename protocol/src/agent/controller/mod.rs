@@ -247,10 +247,15 @@ impl ServiceController {
             (_, ServiceEvent::StartedWith(_) | ServiceEvent::Overrides(_)) => {
                 self.recall(slot, event)
             }
-            (_, ServiceEvent::Workers(state)) => {
+            (step, ServiceEvent::Workers(state)) => {
+                let is_new_start = matches!(step, ServiceState::Probing { .. });
                 let instance =
                     if slot == self.active.slot { &mut self.active } else { &mut self.spare };
                 instance.workers.observe(at.now, state, self.assignment.min_healthy);
+                match is_new_start {
+                    true => instance.worker_relapses = Default::default(),
+                    false => instance.worker_relapses.observe(at.now, state),
+                }
             }
             _ if slot != self.active.slot => self.observe_spare(at.now, event),
             (ServiceState::Draining(drain), ServiceEvent::Connections(count)) => {

@@ -178,6 +178,7 @@ impl ServiceController {
         core::mem::swap(&mut self.active, &mut self.spare);
         self.tell_roles();
         self.active.workers.forget_failure();
+        self.active.worker_relapses = Default::default();
         self.spare_state = SpareState::InUse;
         self.renewed = self.moving_under().map(|held| held.id);
         self.journal.slot = self.active.slot;

@@ -67,6 +67,43 @@ impl WorkerHealth {
     }
 }
 
+/// Time within which a second failure shows that the workers keep failing.
+const REPEATS_WITHIN: Duration = Duration::from_secs(300);
+
+/// Failures of workers that run for a while in between. They are reported, and decide nothing.
+#[derive(Debug, Default)]
+pub(super) struct WorkerRelapses {
+    /// Last time at which they were seen to have failed.
+    failed_at: Option<Instant>,
+    has_run_since: bool,
+    /// Repeated failure, and the time until which the next one is to be expected.
+    repeated: Option<(String, Instant)>,
+}
+
+impl WorkerRelapses {
+    pub(super) fn observe(&mut self, now: Instant, state: &WorkerState) {
+        self.repeated.take_if(|(_, until)| now >= *until);
+        match state {
+            WorkerState::Failed(reason) => {
+                let run = self.failed_at.replace(now).map(|last| now.since(last));
+                if core::mem::take(&mut self.has_run_since)
+                    && let Some(run) = run.filter(|run| *run <= REPEATS_WITHIN)
+                {
+                    let reason = format!("again and again, {reason}");
+                    self.repeated =
+                        Some((text::shorten(&reason, REASON_BYTES_MAX), now.after(run * 2)));
+                }
+            }
+            WorkerState::Running => self.has_run_since = true,
+            WorkerState::Replacing => {}
+        }
+    }
+
+    pub(super) fn failure(&self) -> Option<String> {
+        self.repeated.as_ref().map(|(reason, _)| reason.clone())
+    }
+}
+
 impl ServiceController {
     /// Returns the status of a new member whose workers are not proven. An installation has no permit that could fail.
     pub(super) fn worker_condition(&self) -> Option<Condition> {

@@ -88,6 +88,14 @@ impl<'a> RolloutEvaluation<'a> {
         advice.filter(|_| is_due)
     }
 
+    /// Whether a holder of this rollout is in a step with its own deadline.
+    pub(super) fn is_holder_moving(self) -> bool {
+        let mut holders = self.permits().filter_map(|permit| self.service(permit.node));
+        holders.any(|holder| {
+            matches!(holder.condition, Condition::Moving { .. } | Condition::Settling)
+        })
+    }
+
     /// Whether a holder is moving its service, which has its own deadlines, or a service only starts or waits for `min_healthy`.
     fn is_one_on_its_way(self) -> bool {
         let condition = |node| self.service(node).map(|service| &service.condition);
@@ -273,7 +281,13 @@ impl<'a> RolloutEvaluation<'a> {
         };
         let lacking = cut(behind.iter().filter_map(lacks).collect());
         lacking.map_or_else(
-            || "no recent report from the servers that are still to be updated".to_owned(),
+            || {
+                let names = cut(behind.iter().map(|node| self.called(*node)).collect());
+                format!(
+                    "no recent report from {}. For the cause: baton doctor",
+                    names.as_deref().unwrap_or("the servers that are still to be updated")
+                )
+            },
             |nodes| format!("the release is not whole yet on {nodes}"),
         )
     }

@@ -454,6 +454,10 @@ impl<'a> RolloutEvaluation<'a> {
         if target.is_some_and(|it| self.busy_disks(behind, it).next().is_some()) {
             progress.disk_works(self.now);
         }
+        // A balancer needs a moment to follow a holder that has just got ready.
+        if !self.is_blocked() && self.is_holder_moving() {
+            progress.go_on_waiting(self.now);
+        }
         if !progress.is_stuck(self.now) {
             return None;
         }

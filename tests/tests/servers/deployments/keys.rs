@@ -88,7 +88,11 @@ fn a_job_outlasts_its_connection_and_ends_with_ctrl_c_or_with_its_key() {
     assert_eq!(page(), "three");
 
     // A hotfix overtakes a build, by another server.
-    typed(&lab, "cp ~/next.key ~/robot.key && mkdir ~/fix && cp baton.toml ~/fix && echo fix >~/fix/index.html", 0);
+    typed(
+        &lab,
+        "cp ~/next.key ~/robot.key && mkdir ~/fix && cp baton.toml ~/fix && echo fix >~/fix/index.html",
+        0,
+    );
     let mut command = begin("slow");
     typed(&lab, "baton deploy ~/fix", 0);
     web2.output("rm /srv/hold");

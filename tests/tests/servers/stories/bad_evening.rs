@@ -189,6 +189,7 @@ impl Evening {
         server.put_file("/etc/systemd/system/baton.service.d/clock.conf", variables);
         server.output("systemctl daemon-reload && systemctl restart baton");
         self.web().wait_for("baton doctor | grep 'web3: the clock is 86... s ahead'");
+        self.fires("BatonProblem");
         server.cut_network();
         self.fires("BatonDaemonDown");
         self.fires("BatonServerSilent");

@@ -1,0 +1,145 @@
+//! Request for a site as a user makes it: by its public name, through firewalls and a CDN. Servers cannot see that way.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use baton_api::finding::{Finding, FindingKind};
+use baton_api::fix::Fix;
+use baton_api::http_client;
+use baton_api::view::{SiteView, Status};
+use baton_protocol::agent::reach::is_private;
+use baton_protocol::id::GroupName;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
+use url::Url;
+
+/// Time limits for a name or a connection, and for an answer.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(5);
+const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+
+const REDIRECTS_MAX: usize = 10;
+
+/// Result of the request.
+pub enum Outcome {
+    Answered,
+    /// Users would get no page.
+    Broken(Finding),
+    /// This machine cannot tell.
+    Unknown(String),
+}
+
+/// Returns the public address of a site that works on its balancer. A private one says nothing about users.
+pub fn address_of(views: &[SiteView]) -> Option<Url> {
+    let view = views.iter().find(|view| view.problem.is_none())?;
+    let mut url = Url::parse(view.address.as_ref()?).ok()?;
+    if view.is_inner {
+        url.set_port(None).ok()?;
+    }
+    let host = url.host_str()?.trim_matches(['[', ']']);
+    let is_public = host
+        .parse::<IpAddr>()
+        .map_or(host.contains('.'), |ip| !view.is_inner && !ip.is_loopback() && !is_private(ip));
+    is_public.then_some(url)
+}
+
+/// Returns the public address of a group. A first release has had no regular visit yet.
+pub fn address_in(status: &Status, name: &GroupName) -> Option<Url> {
+    match status.sites.get(name.as_str()) {
+        Some(site) if site.is_off || !site.views.is_empty() => address_of(&site.views),
+        _ => {
+            let group = status.group(name).filter(|group| group.version.is_some())?;
+            let scheme = if group.front.is_https { "https" } else { "http" };
+            Url::parse(&format!("{scheme}://{}/", group.settings.domains.names.first()?)).ok()
+        }
+    }
+}
+
+/// Asks for a page, and follows its redirects within the site.
+pub async fn ask(group: &str, page: &Url) -> Outcome {
+    let broken = |what: &str, fix: &str| {
+        Outcome::Broken(
+            FindingKind::Site
+                .of_group(group, format!("from this machine, {page} {what}"))
+                .about("outside")
+                .fix(Fix::manual(fix)),
+        )
+    };
+    let unknown = |why: String| {
+        Outcome::Unknown(format!("{group}: {page} was not checked from outside: {why}"))
+    };
+    let client = http_client::builder().and_then(|builder| {
+        builder
+            .user_agent("baton-visit")
+            .connect_timeout(CONNECTED_WITHIN)
+            .timeout(ANSWERED_WITHIN)
+            .build()
+            .map_err(http_client::reason)
+    });
+    let (client, mut url) = match client {
+        Ok(client) => (client, page.clone()),
+        Err(why) => return unknown(why),
+    };
+    let site_of = |url: &Url| url.host_str().map(|host| host.trim_start_matches("www.").to_owned());
+    for _ in 0..=REDIRECTS_MAX {
+        let answer = match client
+            .get(url.clone())
+            .header("accept", "text/html,*/*;q=0.8")
+            .send()
+            .await
+        {
+            Ok(answer) => answer,
+            Err(error) => {
+                let (host, port) = (
+                    url.host_str().unwrap_or_default(),
+                    url.port_or_known_default().unwrap_or_default(),
+                );
+                let Ok(Ok(found)) =
+                    timeout(CONNECTED_WITHIN, lookup_host(format!("{host}:{port}"))).await
+                else {
+                    return unknown("its name does not resolve on this machine".to_owned());
+                };
+                let found = Vec::from_iter(found);
+                let addresses =
+                    Vec::from_iter(found.iter().map(|at| at.ip().to_string())).join(", ");
+                return match timeout(CONNECTED_WITHIN, TcpStream::connect(&*found)).await {
+                    // This machine may lack the certificate of a private authority.
+                    Ok(Ok(_)) if error.is_connect() && !error.is_timeout() => {
+                        unknown(http_client::reason(error))
+                    }
+                    Ok(Ok(_)) => broken(
+                        &format!("gives no answer at {addresses}"),
+                        "check the CDN or proxy before the balancer",
+                    ),
+                    _ => broken(
+                        &format!("accepts no connection at {addresses}"),
+                        &format!(
+                            "open tcp/{port} in the firewalls of the balancer and of its provider, or correct the address in DNS"
+                        ),
+                    ),
+                };
+            }
+        };
+        let (status, headers) = (answer.status(), answer.headers());
+        if status.is_server_error() {
+            return broken(
+                &format!("answers {}", status.as_u16()),
+                "check that the name leads to the balancer, and that a CDN or proxy before it can connect",
+            );
+        }
+        let next = headers
+            .get("location")
+            .filter(|_| status.is_redirection())
+            .and_then(|to| url.join(to.to_str().ok()?).ok());
+        // A browser would come back with the cookie. A permanent redirect waits for none, and a CDN sets cookies of its own.
+        let may_need_cookie =
+            headers.contains_key("set-cookie") && !matches!(status.as_u16(), 301 | 308);
+        match next.filter(|next| site_of(next) == site_of(page) && !may_need_cookie) {
+            Some(next) => url = next,
+            None => return Outcome::Answered,
+        }
+    }
+    broken(
+        "is a loop of redirects",
+        "if a CDN is before the balancer, let it connect by HTTPS. At Cloudflare, that is the mode \"Full (strict)\"",
+    )
+}

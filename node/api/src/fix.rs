@@ -1,0 +1,241 @@
+//! Fixes: commands with their arguments, which become text only for a reader.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Step that ends a problem, or shows its cause.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Fix {
+    /// Condition or purpose of the command. Without a command, what a person is to do.
+    pub hint: Option<String>,
+    /// Server on which to run the command as root; missing if any one will do.
+    pub server: Option<String>,
+    /// Program and arguments. A word in capitals is for a person to replace.
+    command: Vec<String>,
+}
+
+/// Defines the only constructors of commands, so that a test can parse each.
+macro_rules! commands {
+    ($($name:ident($($field:ident),*) => $template:literal,)*) => {
+        impl Fix {
+            /// All kinds of commands, with their parameters in braces.
+            pub const TEMPLATES: &[&str] = &[$($template),*];
+            $(
+                #[doc = concat!("Returns `", $template, "`.")]
+                pub fn $name($($field: impl Display),*) -> Self {
+                    Self::filled($template, &[$((concat!("{", stringify!($field), "}"), $field.to_string())),*])
+                }
+            )*
+        }
+    };
+}
+
+commands! {
+    add_server() => "baton server add USER@HOST",
+    admit(server, group) => "baton server allow {server} --group {group}",
+    apply_haproxy(group) => "baton lb haproxy -g {group} --apply /etc/haproxy/haproxy.cfg",
+    apply_nginx(group) => "baton lb nginx -g {group} --apply",
+    deploy(version, group) => "baton deploy {version} -g {group}",
+    doctor() => "baton doctor",
+    drop_balancer(group) => "baton group create {group} --balancer none",
+    end_quarantine(server, group) => "baton server quarantine {server} -g {group} --end",
+    follow(group, source) => "baton follow -g {group} {source}",
+    logs(group) => "baton logs -g {group}",
+    new_token() => "baton token",
+    notify() => "baton notify",
+    override_permit(permit) => "baton rollout override {permit} --fenced --reason WHY",
+    recover() => "baton recover",
+    reload_config() => "baton config reload",
+    renew_group(group) => "baton group create {group}",
+    replace_server(server) => "baton server replace {server} USER@HOST",
+    restart(group) => "baton restart -g {group}",
+    restart_with_downtime(group) => "baton restart -g {group} --allow-downtime",
+    roll_back(group) => "baton rollback -g {group}",
+    show_rollout(group) => "baton rollout show -g {group}",
+    unadopt(group) => "baton unadopt -g {group}",
+    upgrade() => "baton upgrade FILE",
+    allow_haproxy() => "setsebool -P haproxy_connect_any on",
+    change_owner(user, path) => "chown {user} {path}",
+    disable_unit(unit) => "systemctl disable --now {unit}",
+    journal(unit) => "journalctl -u {unit} -n 50",
+    large_directories(inodes, path) => "du --inodes -xd3 --threshold={inodes} {path}",
+    large_files(kibibytes, path) => "du -xahd3 --threshold={kibibytes}K {path}",
+    make_private(path) => "chmod 600 {path}",
+    open_ports(address, ports) => "ufw allow proto tcp from {address} to any port {ports}",
+    restart_unit(unit) => "systemctl restart {unit}",
+    start_unit(unit) => "systemctl start {unit}",
+    synchronize_clock() => "timedatectl set-ntp true",
+}
+
+/// Place from which a person types commands. The default is a shell on a server.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reader {
+    /// Options with which baton reaches the mesh.
+    pub options: Vec<String>,
+    /// Ways to the servers whose logins a laptop knows.
+    pub servers: BTreeMap<String, Route>,
+    /// On a laptop: `USER@` or nothing, which stands before the name of any other server.
+    pub user: Option<String>,
+}
+
+/// Way from a laptop to one server.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Route {
+    /// Options of baton.
+    pub options: Vec<String>,
+    /// Arguments of `ssh`, the destination last.
+    pub ssh: Vec<String>,
+}
+
+impl Reader {
+    fn route_to(&self, server: &str) -> Option<Route> {
+        self.servers.get(server).cloned().or_else(|| {
+            let login = format!("{}{server}", self.user.as_ref()?);
+            Some(Route { options: vec!["--ssh".to_owned(), login.clone()], ssh: vec![login] })
+        })
+    }
+}
+
+impl Fix {
+    fn filled(template: &str, values: &[(&str, String)]) -> Self {
+        let fill = |word: &str| match values.iter().find(|(name, _)| word.contains(name)) {
+            Some((name, value)) => word.replace(name, value),
+            None => word.to_owned(),
+        };
+        Self { command: template.split(' ').map(fill).collect(), ..Self::default() }
+    }
+
+    /// Returns a step for which there is no command.
+    pub fn manual(what: impl Display) -> Self {
+        Self::default().hint(what)
+    }
+
+    /// Says when or why to run the command.
+    #[must_use]
+    pub fn hint(self, hint: impl Display) -> Self {
+        Self { hint: Some(hint.to_string()), ..self }
+    }
+
+    /// Says where to run the command.
+    #[must_use]
+    pub fn on(self, server: impl Display) -> Self {
+        Self { server: Some(server.to_string()), ..self }
+    }
+
+    /// Adds options that a person has given earlier.
+    #[must_use]
+    pub fn with(mut self, options: impl IntoIterator<Item = String>) -> Self {
+        self.command.extend(options);
+        self
+    }
+
+    /// Returns the words before the command, and the command for the reader's shell. Either may be empty.
+    pub fn parts(&self, reader: &Reader) -> (String, String) {
+        let route = self
+            .server
+            .as_ref()
+            .filter(|_| !self.command.is_empty())
+            .and_then(|server| reader.route_to(server));
+        let place =
+            self.server.as_ref().filter(|_| route.is_none()).map(|server| format!("on {server}"));
+        let lead = Vec::from_iter(self.hint.clone().into_iter().chain(place)).join(", ");
+        let command = match (self.command.split_first(), &route) {
+            (Some((program, arguments)), route) if program == "baton" => {
+                let options = route.as_ref().map_or(&reader.options, |route| &route.options);
+                shell_line([program].into_iter().chain(options).chain(arguments))
+            }
+            (_, Some(Route { ssh, .. })) => {
+                let sudo = if ssh.last().is_some_and(|login| login.starts_with("root@")) {
+                    ""
+                } else {
+                    " sudo"
+                };
+                // Two shells read these words.
+                let words = Vec::from_iter(self.command.iter().map(|word| shell_word(word)));
+                format!("ssh -t {}{sudo} {}", shell_line(ssh), shell_line(&words))
+            }
+            (_, None) => shell_line(&self.command),
+        };
+        (lead, command)
+    }
+
+    /// Returns the step in one line, which ends with its command.
+    pub fn to_text(&self, reader: &Reader) -> String {
+        match self.parts(reader) {
+            (lead, command) if lead.is_empty() || command.is_empty() => lead + &command,
+            (lead, command) => format!("{lead}: {command}"),
+        }
+    }
+}
+
+fn shell_line<'a>(words: impl IntoIterator<Item = &'a String>) -> String {
+    Vec::from_iter(words.into_iter().map(|word| shell_word(word))).join(" ")
+}
+
+fn shell_word(word: &str) -> String {
+    match !word.is_empty()
+        && word.chars().all(|sign| sign.is_alphanumeric() || "@%+=:,./_-".contains(sign))
+    {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn laptop() -> Reader {
+        let words = |line: &str| line.split(' ').map(str::to_owned).collect();
+        let route = Route {
+            options: words("--mesh staging --ssh web1"),
+            ssh: words("-p 2222 root@10.0.0.1"),
+        };
+        Reader {
+            options: words("--mesh staging"),
+            servers: [("web1".to_owned(), route)].into(),
+            user: Some("dev@".to_owned()),
+        }
+    }
+
+    #[test]
+    fn a_command_is_printed_for_its_reader() {
+        for (fix, on_server, on_laptop) in [
+            (Fix::restart("web"), "baton restart -g web", "baton --mesh staging restart -g web"),
+            (
+                Fix::notify().on("web1"),
+                "on web1: baton notify",
+                "baton --mesh staging --ssh web1 notify",
+            ),
+            (
+                Fix::notify().on("web2").hint("then"),
+                "then, on web2: baton notify",
+                "then: baton --ssh dev@web2 notify",
+            ),
+            (
+                Fix::start_unit("x").on("web1"),
+                "on web1: systemctl start x",
+                "ssh -t -p 2222 root@10.0.0.1 systemctl start x",
+            ),
+        ] {
+            assert_eq!(
+                [fix.to_text(&Reader::default()), fix.to_text(&laptop())],
+                [on_server, on_laptop]
+            );
+        }
+    }
+
+    #[test]
+    fn a_name_from_another_server_stays_one_word_in_both_shells() {
+        let name = "a b'; echo $HOME";
+        let line = Fix::start_unit(name).on("web2").to_text(&laptop());
+        let script =
+            format!(r#"sudo() {{ printf %s "$3"; }}; ssh() {{ shift 2; eval "$*"; }}; {line}"#);
+        let ended = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        assert_eq!(ended.stdout, name.as_bytes());
+    }
+}

@@ -1,0 +1,69 @@
+//! Loop that copies nginx's errors for each group into the journal, for `baton logs`, and remembers its faults.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::unix::net::UnixDatagram;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use baton_protocol::id::GroupName;
+
+use super::Board;
+use baton_balancer::nginx::{ErrorLine, ErrorLogs};
+use baton_service::output::unit_of_nginx;
+
+const READ_EVERY: Duration = Duration::from_secs(5);
+
+/// Lines of one look that are copied for a group.
+const COPIED_MAX: usize = 20;
+
+/// Time for which a fault is a problem.
+const FAULT_LASTS_FOR: Duration = Duration::from_secs(120);
+
+const JOURNAL: &str = "/run/systemd/journal/socket";
+
+pub(super) async fn forward(board: Arc<Board>, groups: BTreeSet<GroupName>) {
+    if groups.is_empty() {
+        return;
+    }
+    let (mut logs, mut faults) = (ErrorLogs::new(&groups), BTreeMap::new());
+    loop {
+        let Ok((found, reader)) = tokio::task::spawn_blocking(move || (logs.read(), logs)).await
+        else {
+            return;
+        };
+        logs = reader;
+        for (group, lines) in found.into_iter().filter(|(_, lines)| !lines.is_empty()) {
+            if let Err(error) = copy(&group, &lines) {
+                tracing::debug!(%error, "nginx's errors are only in its own log");
+            }
+            faults.extend(
+                lines
+                    .into_iter()
+                    .find_map(|line| line.fault)
+                    .map(|fault| (group, (Instant::now(), fault))),
+            );
+        }
+        faults.retain(|_, (at, _)| at.elapsed() < FAULT_LASTS_FOR);
+        board.nginx_faults.send_replace(
+            faults.iter().map(|(group, (_, fault))| (group.clone(), fault.clone())).collect(),
+        );
+        tokio::time::sleep(READ_EVERY).await;
+    }
+}
+
+/// Writes entries about a unit of the group, which `journalctl --unit` finds if they come from root.
+fn copy(group: &GroupName, lines: &[ErrorLine]) -> io::Result<()> {
+    let (socket, unit) = (UnixDatagram::unbound()?, unit_of_nginx(group));
+    socket.set_nonblocking(true)?;
+    let rest = (lines.len() > COPIED_MAX)
+        .then(|| format!("and {} more lines in nginx's error log", lines.len() - COPIED_MAX));
+    for text in lines.iter().take(COPIED_MAX).map(|line| &line.text).chain(&rest) {
+        socket.send_to(
+            format!("MESSAGE={text}\nSYSLOG_IDENTIFIER=nginx\nOBJECT_SYSTEMD_UNIT={unit}\n")
+                .as_bytes(),
+            JOURNAL,
+        )?;
+    }
+    Ok(())
+}

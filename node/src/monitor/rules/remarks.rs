@@ -1,0 +1,167 @@
+//! Notices that are no problems: what is under way, and what a person should know.
+
+use baton_protocol::fleet::settings::definition::GroupKind;
+use baton_protocol::limits::REASON_BYTES_MAX;
+use baton_protocol::text::shorten;
+
+use super::{Observations, groups};
+use baton_api::fix::Reader;
+use baton_api::health::FollowerState;
+use baton_api::view::{
+    GroupView, Level, MaintenanceState, NAMED_MAX, Notice, RolloutState, RolloutView, ServiceState,
+    first_line, named,
+};
+
+/// Returns the activities, and then the advice.
+pub fn of(seen: &Observations) -> Vec<Notice> {
+    let (status, mut notices) = (&seen.status, Notices(Vec::new()));
+    status
+        .node
+        .as_ref()
+        .and(status.level.as_ref())
+        .and_then(|level| level.outlook())
+        .iter()
+        .for_each(|text| notices.advice(text));
+    for group in &status.groups {
+        notices.of_servers(group);
+        notices.of_settings(group);
+        group.last_rollout.iter().for_each(|rollout| notices.of_rollout(rollout));
+    }
+    notices.of_work(seen);
+    status.caveats().for_each(|text| notices.advice(text));
+    notices.0.sort_by_key(|notice| notice.level);
+    notices.0
+}
+
+struct Notices(Vec<Notice>);
+
+impl Notices {
+    fn push(&mut self, level: Level, text: &str) {
+        self.0.push(Notice { level, text: shorten(first_line(text), REASON_BYTES_MAX) });
+    }
+
+    fn activity(&mut self, text: impl AsRef<str>) {
+        self.push(Level::Activity, text.as_ref());
+    }
+
+    fn advice(&mut self, text: impl AsRef<str>) {
+        self.push(Level::Advice, text.as_ref());
+    }
+
+    fn of_servers(&mut self, group: &GroupView) {
+        let name = &group.name;
+        let mut starting = group
+            .unavailable
+            .iter()
+            .filter(|(server, _)| group.states.get(*server) == Some(&ServiceState::Starting));
+        for (server, why) in starting.by_ref().take(NAMED_MAX) {
+            self.activity(format!("{name}: {server} is {why}"));
+        }
+        if let more @ 1.. = starting.count() {
+            self.activity(format!("{name}: and {more} more: baton rollout show -g {name}"));
+        }
+        let new = group
+            .members
+            .saturating_sub(group.counted + group.quarantined.len() + group.absent.len());
+        if new > 0 && group.version.is_some() && group.serving.is_some() {
+            self.activity(format!(
+                "{name}: new servers that are not ready yet: {new}. If that lasts: baton doctor"
+            ));
+        }
+        for server in group.front.off.iter().filter(|_| !group.watchers.is_empty()) {
+            self.advice(format!("{name}: rollouts go on without the balancer on {server}, until that server is back. For a new machine: baton server replace USER@{server}"));
+        }
+        if let Some(first) = group.absent.first() {
+            self.advice(format!(
+                "{name}: rollouts go on without {}: an absent server catches up when it is back. If it is gone for good: baton server remove {first} --keep-token",
+                named(&group.absent)
+            ));
+        }
+    }
+
+    fn of_settings(&mut self, group: &GroupView) {
+        let (name, restart) = (&group.name, groups::restart(group).to_text(&Reader::default()));
+        if let Some(site) = groups::old_site(group, "with the limits of nginx's defaults")
+            .filter(|_| group.settings.kind != Some(GroupKind::Php))
+        {
+            self.advice(site.lines(&Reader::default()).concat());
+        }
+        if !group.outdated.is_empty() {
+            let names = named(&group.outdated);
+            let text = format!(
+                "{name}: settings have changed since the service was started on {names}; to apply them: {restart}"
+            );
+            self.advice(text);
+        }
+        if !group.settings.pending.is_empty() {
+            let names = named(&Vec::from_iter(group.settings.pending.iter().cloned()));
+            self.advice(format!("{name}: a change of {names} waits for the next deployment; to apply it now: {restart}"));
+        }
+        if !group.overrides.is_empty() {
+            let servers = Vec::from_iter(
+                group
+                    .overrides
+                    .iter()
+                    .map(|(server, names)| format!("{server} ({})", names.join(", "))),
+            );
+            self.advice(format!(
+                "{name}: node.toml or its env_file overrides settings of the group on {}",
+                named(&servers)
+            ));
+        }
+    }
+
+    fn of_rollout(&mut self, rollout: &RolloutView) {
+        let (RolloutView { group: name, version, .. }, what) = (rollout, rollout.title());
+        match rollout.phase {
+            RolloutState::Forward | RolloutState::RollingBack => {
+                self.activity(format!("{name}: {what}: {}", rollout.progress()))
+            }
+            RolloutState::Paused if rollout.awaits_approval => {
+                self.activity(format!(
+                    "{name}: {what}: {}",
+                    rollout.reason.as_deref().unwrap_or_default()
+                ));
+            }
+            RolloutState::RolledBack => {
+                let what = if rollout.changed_alone().is_some() {
+                    &format!("the {what}")
+                } else {
+                    version
+                };
+                self.advice(format!(
+                    "{name}: {what} was rolled back. For the reason: baton rollout show -g {name}"
+                ));
+            }
+            _ => {}
+        }
+    }
+
+    fn of_work(&mut self, seen: &Observations) {
+        let status = &seen.status;
+        for (group, servers) in &status.uncleared {
+            let servers = named(&Vec::from_iter(servers.iter().map(String::as_str)));
+            self.activity(format!(
+                "{group} was removed, and its service has not stopped yet on {servers}"
+            ));
+        }
+        for it in &status.spreading {
+            self.activity(format!("{} {} is spreading: {}", it.service, it.version, it.spread));
+        }
+        for work in status.maintenance.iter().filter(|work| work.state != MaintenanceState::Failed)
+        {
+            self.activity(work.to_string());
+        }
+        let followers = seen.of_each(&status.followers, |node| &node.followers);
+        for (server, FollowerState { group, source, waits, .. }) in
+            followers.filter(|(_, state)| state.obstacle.is_none() && !state.is_held_up)
+        {
+            let server =
+                if status.node.as_deref() == Some(server) { "this server" } else { server };
+            match waits {
+                Some(why) => self.activity(format!("{group}: {server} follows {source}; {why}")),
+                None => self.advice(format!("{group}: {server} follows {source}")),
+            }
+        }
+    }
+}

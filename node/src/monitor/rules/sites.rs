@@ -1,0 +1,43 @@
+//! Problems that the visit of a real site has found.
+
+use baton_protocol::monitor::problems::UsualStatus;
+
+use super::Observations;
+use baton_api::finding::{Finding, FindingKind};
+use baton_api::fix::Fix;
+use baton_api::view::{GroupView, SiteRecord, SiteView};
+
+pub fn check(seen: &Observations) -> Vec<Finding> {
+    let records = seen
+        .status
+        .groups
+        .iter()
+        .filter_map(|group| Some((group, seen.status.sites.get(&group.name)?)));
+    records.flat_map(|(group, record)| of_group(group, record)).collect()
+}
+
+/// Judges the visit through each balancer of a group.
+pub fn of_group(group: &GroupView, record: &SiteRecord) -> Vec<Finding> {
+    let usual = UsualStatus(record.usual_status.filter(|_| record.version == group.version));
+    let finding = |view: &SiteView| {
+        let (address, has_domain) =
+            (view.address.as_ref()?, !group.settings.domains.names.is_empty());
+        let refusal = view.status.filter(|status| usual.is_refusal(*status, has_domain));
+        let (problem, hint) = match (&view.problem, refusal) {
+            (Some(problem), _) => (problem.clone(), "for the cause"),
+            (None, Some(status @ (400 | 421))) => (
+                format!("{address} answers {status}"),
+                "the service may have to allow that name, as in ALLOWED_HOSTS. For the cause",
+            ),
+            (None, Some(status)) => (
+                format!("{address} answers {status}, and has worked with this release"),
+                "if that is meant, the next release ends this problem. For the cause",
+            ),
+            (None, None) => (view.broken_file.clone()?, "for the cause"),
+        };
+        let finding =
+            FindingKind::Site.of_group(&group.name, format!("on {}, {problem}", view.balancer));
+        Some(finding.on(&view.balancer).fix(Fix::logs(&group.name).hint(hint)))
+    };
+    record.views.iter().filter_map(finding).collect()
+}

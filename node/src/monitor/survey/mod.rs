@@ -1,0 +1,72 @@
+//! Survey: the facts behind the list of problems. The leader renews them, and the others copy them, so that the next leader goes on
+//! where this one was. Nothing of it is in the log: without a leader, each node surveys the servers that it reaches.
+//!
+//! * `rounds`: the loop; `sites`: when a site is visited; `followers`: who has followed what; `news`: events of lasting changes
+
+mod followers;
+mod news;
+mod rounds;
+mod sites;
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::monitor::event::Event;
+use baton_protocol::monitor::problems::Tracker;
+use serde::{Deserialize, Serialize};
+
+use super::EVENTS_DIRECTORY;
+use super::rules::Observations;
+use baton_api::finding::Finding;
+use baton_api::health::MeshHealth;
+use baton_api::view::{SiteRecord, Status};
+pub(super) use rounds::run;
+
+/// Result of the last round.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Survey {
+    pub(super) health: MeshHealth,
+    sites: BTreeMap<String, SiteRecord>,
+    followers: followers::Followers,
+    tracker: Tracker<Finding>,
+    /// Latest events. Each node adds those that it lacks to its own.
+    news: Vec<Event>,
+}
+
+impl Survey {
+    fn file(data_dir: &Path) -> PathBuf {
+        data_dir.join(EVENTS_DIRECTORY).join("survey.json")
+    }
+
+    /// Reads what has outlasted a restart. Without it, problems are announced again.
+    pub(super) fn load(data_dir: &Path) -> Self {
+        let read = std::fs::read(Self::file(data_dir))
+            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        read.unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                tracing::warn!(%error, "cannot read the earlier problems");
+            }
+            Self::default()
+        })
+    }
+
+    /// Returns the content of the file. Self-checks and visits would be no evidence after a restart.
+    fn durable(&self) -> Vec<u8> {
+        let mut kept = Self { health: MeshHealth::default(), ..self.clone() };
+        kept.sites.values_mut().for_each(|site| site.views.clear());
+        serde_json::to_vec(&kept).unwrap_or_default()
+    }
+
+    fn beside(&self, status: Status) -> Observations {
+        let status =
+            Status { sites: self.sites.clone(), lost_followers: self.followers.lost(), ..status };
+        Observations { status, health: self.health.clone() }
+    }
+
+    /// Returns the status with its problems and notices.
+    pub(super) fn judge(&self, status: Status) -> Status {
+        self.beside(status).into_status(&self.tracker)
+    }
+}
