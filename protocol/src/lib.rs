@@ -33,6 +33,7 @@ pub mod monitor;
 pub mod mutant;
 pub mod node;
 mod readable;
+pub mod released_text;
 pub mod replica;
 pub mod rng;
 pub mod slot;

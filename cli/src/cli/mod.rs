@@ -1,5 +1,6 @@
 //! Command line: defines the commands, and runs them.
 
+pub mod advice;
 mod help;
 mod place;
 
@@ -53,7 +54,7 @@ enum Command {
     Plan(deploy::Arguments),
     /// Show whether all is well, what runs where, what is happening, and what to do.
     Status {
-        /// End with exit code 4 if there is a problem.
+        /// End with exit code 4 if there is a problem. One that has just begun gets some seconds to pass.
         #[arg(long)]
         check: bool,
     },
@@ -195,7 +196,9 @@ pub fn run() -> ExitCode {
 }
 
 fn report(failed: Failed) -> ExitCode {
-    tell_line(&format!("baton: {}", failed.message));
+    let message =
+        if relay::is_relayed() { advice::for_reader(&failed.message) } else { failed.message };
+    tell_line(&format!("baton: {message}"));
     failed.exit.into()
 }
 

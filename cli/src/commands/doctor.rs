@@ -5,6 +5,7 @@ use baton_api::finding::FindingKind;
 use baton_api::view::SiteView;
 use baton_node::monitor::rules::{self, Examination, WordedFinding};
 
+use crate::cli::advice::for_reader;
 use crate::laptop::relay::{self, Relay};
 use crate::laptop::{Laptop, outside};
 use crate::options::shared::Shared;
@@ -64,6 +65,7 @@ fn in_words(report: &Examination) -> String {
         .chain(report.findings.iter().map(WordedFinding::to_text))
         .chain(verdict)
         .chain(advice)
+        .map(|text| for_reader(&text))
         .collect::<Vec<_>>()
         .join("\n")
 }

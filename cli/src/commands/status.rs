@@ -12,7 +12,9 @@ use baton_api::view::{GroupView, Level, Notice, Overview, ServiceState, local_ti
 use baton_api::wall_clock::since_1970;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
+use baton_protocol::monitor::problems::CONFIRMED_AFTER;
 
+use crate::cli::advice::for_reader;
 use crate::laptop::relay;
 use crate::options::shared::Shared;
 use crate::terminal::output::{Format, in_one_line, or_dash, print_line, show};
@@ -23,6 +25,9 @@ const NAMED_MAX: usize = 6;
 
 pub async fn run(shared: &Shared, check: bool) -> Outcome {
     let explain = |failed| with_config_error(shared, failed);
+    if check {
+        outwait_reloads(shared).await;
+    }
     let status = match shared.output {
         Format::Json => {
             let mut status = shared.client().status().await.map_err(explain)?;
@@ -43,6 +48,24 @@ pub async fn run(shared: &Shared, check: bool) -> Outcome {
     };
     let has_problem = status.notices_of(Level::Problem).next().is_some();
     Ok(if check && has_problem { Exit::Paused } else { Exit::Done })
+}
+
+/// Waits a moment for the end of problems that are all new: daemons miss each other while they take up a change.
+async fn outwait_reloads(shared: &Shared) {
+    let is_new = |problem: &Finding| {
+        problem.since.is_none_or(|since| since_1970().as_secs().abs_diff(since) < CONFIRMED_AFTER)
+    };
+    for _ in 0..CONFIRMED_AFTER {
+        if shared
+            .client()
+            .status()
+            .await
+            .is_ok_and(|status| status.problems.is_empty() || !status.problems.iter().all(is_new))
+        {
+            return;
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
 }
 
 /// Asks the servers whether they share their users' files. A daemon does that only on demand, because it writes a file.
@@ -101,7 +124,10 @@ fn in_words(overview: &Overview) -> String {
             Level::Problem if !it.problems.is_empty() => {
                 it.problems.iter().map(problem_lines).collect()
             }
-            _ => it.notices_of(level).map(|text| format!("\n  {}", in_one_line(text))).collect(),
+            _ => it
+                .notices_of(level)
+                .map(|text| format!("\n  {}", in_one_line(&for_reader(text))))
+                .collect(),
         };
         parts.extend((!lines.is_empty()).then(|| format!("{heading}{lines}")));
     }
@@ -120,7 +146,8 @@ fn problem_lines(problem: &Finding) -> String {
         .chain(age.map(|seconds| format!("First seen {} ago", span(seconds))));
     format!(
         "\n  {}",
-        Vec::from_iter(lines.map(|line| in_one_line(&line).into_owned())).join("\n    ")
+        Vec::from_iter(lines.map(|line| in_one_line(&for_reader(&line)).into_owned()))
+            .join("\n    ")
     )
 }
 

@@ -189,7 +189,7 @@ fn name_mesh(shared: &Shared, chosen: Option<&Project>) -> Result<(), Failed> {
         }
         // A server does not know of that option, and its advice would lead to the first mesh.
         (_, Some(name)) => tell_line(&format!(
-            "in the mesh {name}: add --mesh {name} to any command that baton advises"
+            "in the mesh {name}: add --mesh {name} to any advised command that lacks it"
         )),
         (Some(name), None) => {
             name.iter().for_each(|name| tell_line(&format!("in the mesh {name}:")))

@@ -19,6 +19,9 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
 const REDIRECTS_MAX: usize = 10;
 
+/// Words of rustls for a certificate that no machine would accept.
+const REFUSED_BY_ALL: [&str; 2] = ["certificate expired", "not valid for name"];
+
 /// Result of the request.
 pub enum Outcome {
     Answered,
@@ -104,7 +107,15 @@ pub async fn ask(group: &str, page: &Url) -> Outcome {
                 return match timeout(CONNECTED_WITHIN, TcpStream::connect(&*found)).await {
                     // This machine may lack the certificate of a private authority.
                     Ok(Ok(_)) if error.is_connect() && !error.is_timeout() => {
-                        unknown(http_client::reason(error))
+                        match http_client::reason(error) {
+                            why if REFUSED_BY_ALL.iter().any(|words| why.contains(words)) => {
+                                broken(
+                                    &format!("has a certificate that browsers refuse: {why}"),
+                                    "check that the name leads to the balancer, and the certificate of a CDN or proxy before it",
+                                )
+                            }
+                            why => unknown(why),
+                        }
                     }
                     Ok(Ok(_)) => broken(
                         &format!("gives no answer at {addresses}"),

@@ -11,9 +11,10 @@ use baton_api::caller::person;
 use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::{MaintenanceRequest, WorkReport};
-use baton_protocol::fleet::maintenance::{MaintenanceKind, UPGRADE, WorkState};
+use baton_protocol::fleet::maintenance::{MaintenanceKind, WorkState};
 use baton_protocol::id::{MaintenanceId, NodeName};
 use baton_protocol::limits::EVIDENCE_AGE_MAX;
+use baton_protocol::released_text::UPGRADE;
 
 /// Time in which the leader has a report from after the end of a maintenance. The permit can close before the first one of a new daemon.
 const REPORTED_WITHIN: Duration = EVIDENCE_AGE_MAX.saturating_mul(2);

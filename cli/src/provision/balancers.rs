@@ -6,8 +6,8 @@ use baton_api::caller::person;
 use baton_api::exit::Failed;
 use baton_api::settings::{BalancerSetup, DefinitionRequest};
 use baton_api::view::{CertificateView, NodeView};
-use baton_balancer::invitation::NOT_NAMED;
 use baton_protocol::id::{GroupName, NodeName};
+use baton_protocol::released_text;
 
 use crate::options::shared::Shared;
 use crate::provision::settings::{LOOK_EVERY, view_of};
@@ -118,7 +118,7 @@ async fn set_up(shared: &Shared, group: &GroupName, server: &NodeName) -> Result
         match shared.client().set_up_balancer(&group, &server).await {
             Ok(BalancerSetup::Done { words }) => return Ok(words),
             Ok(BalancerSetup::Failed { why })
-                if why.contains(NOT_NAMED) && began.elapsed() < SILENT_AT_MOST => {}
+                if released_text::lacks_order(&why) && began.elapsed() < SILENT_AT_MOST => {}
             Ok(BalancerSetup::Failed { why }) => return Err(failed(why)),
             Ok(BalancerSetup::Working) => heard = Instant::now(),
             Err(error) if heard.elapsed() >= SILENT_AT_MOST => return Err(failed(error.message)),

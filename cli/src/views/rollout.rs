@@ -10,12 +10,14 @@ use baton_api::view::{
     GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState, first_line, span,
 };
 use baton_deploy::wait::wait;
-use baton_protocol::agent::report::{WAITS_FOR_CONNECTIONS, left_open_in_words};
+use baton_protocol::agent::report::left_open_in_words;
 use baton_protocol::fleet::switch::SwitchStep;
 use baton_protocol::id::GroupName;
+use baton_protocol::released_text;
 use indicatif::ProgressBar;
 use serde_json::json;
 
+use crate::cli::advice::for_reader;
 use crate::terminal::output::{Format, done, in_one_line, or_dash, print_line};
 use crate::terminal::progress::bar;
 use crate::views::causes::Causes;
@@ -186,7 +188,7 @@ fn prepares(view: &RolloutView) -> bool {
 fn headline(view: &RolloutView) -> String {
     let moving: Vec<_> =
         view.nodes.iter().filter(|node| node.permit.is_some()).map(node_in_words).collect();
-    let reason = view.reason.as_ref().map(|reason| format!(": {}", first_line(reason)));
+    let reason = view.reason.as_ref().map(|reason| format!(": {}", for_reader(first_line(reason))));
     let reason = reason.unwrap_or_default();
     let task = view.tasks.iter().find_map(|task| Some((task, task.node.as_ref()?)));
     let task = task.map(|(task, node)| format!(", task {} on {node}", task.name));
@@ -246,7 +248,7 @@ fn node_in_words(node: &RolloutNode) -> String {
 /// [`last_word`] prints a service's last lines at the end.
 fn events(view: &RolloutView) -> Vec<String> {
     let mut events = Vec::new();
-    let reason = view.reason.as_ref().map(|reason| format!(": {}", first_line(reason)));
+    let reason = view.reason.as_ref().map(|reason| format!(": {}", for_reader(first_line(reason))));
     let stage = stage(view);
     let phase = match view.phase {
         RolloutState::Forward if view.restart => "restarts the services".to_owned(),
@@ -288,7 +290,8 @@ fn events(view: &RolloutView) -> Vec<String> {
         if node.permit.is_some() {
             events.push(format!("{} has a permit", node.name));
             // Otherwise nothing would be printed for the whole `drain.timeout`.
-            let wait = node.condition.as_ref().filter(|it| it.contains(WAITS_FOR_CONNECTIONS));
+            let wait =
+                node.condition.as_ref().filter(|it| released_text::step(it).awaits_connections);
             events.extend(wait.map(|step| format!("{} is {step}", node.name)));
         } else if node.prepared && prepares(view) {
             let port = node.instances.get(1).and_then(|green| green.port);
@@ -344,7 +347,7 @@ fn result(view: &RolloutView) -> String {
     if let Some(correction) = &view.replaced_by {
         return format!("aborted: the rollout of {correction} has replaced this one");
     }
-    let reason = view.reason.clone().unwrap_or_default();
+    let reason = view.reason.as_deref().map(for_reader).unwrap_or_default();
     match view.phase {
         RolloutState::Done if view.restart => {
             format!(

@@ -307,10 +307,10 @@ impl Service {
                 let listener = Listener { address: ([0, 0, 0, 0], 80).into(), other };
                 Some(ServiceEvent::Probed(match self.port_check.judge(&[listener], None) {
                     PortVerdict::Passed | PortVerdict::Warned(_) => Ok(()),
-                    PortVerdict::Failed(why) => Err(why),
+                    PortVerdict::Failed(why) => Err(why.into()),
                 }))
             }
-            Process::Running { .. } => Some(ServiceEvent::Probed(Err("503".to_owned()))),
+            Process::Running { .. } => Some(ServiceEvent::Probed(Err("503".to_owned().into()))),
             _ => None,
         }
     }

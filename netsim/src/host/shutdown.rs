@@ -6,8 +6,9 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use baton_protocol::agent::controller::TrafficHook;
+use baton_protocol::agent::service::ProbeFailure;
 use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::agent::shutdown::{self, Input, ShutdownDrain, Step};
+use baton_protocol::agent::shutdown::{Input, ShutdownDrain, Step};
 use baton_protocol::node;
 use baton_protocol::slot::Slot;
 use baton_protocol::time::Instant;
@@ -115,7 +116,7 @@ impl World {
     }
 
     fn withdraw(&mut self, host: Host, slot: Slot) {
-        let unready = ServiceEvent::Probed(Err(shutdown::REASON.to_owned()));
+        let unready = ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown));
         self.feed(host, node::Input::Service(slot.of(&group()), unready));
         let machine = &mut self.hosts[host];
         // On a shared socket, both instances are one server of the balancer, and the chosen one holds its answer.

@@ -53,7 +53,7 @@ impl World {
             self.catalog.get(&release).is_some_and(|it| it.behavior == ReleaseBehavior::Good);
         let result = match is_good && self.now >= self.site_up_from {
             true => Ok(()),
-            false => Err("status 503".to_owned()),
+            false => Err("status 503".to_owned().into()),
         };
         self.feed(host, Input::Service(Slot::First.of(&site()), ServiceEvent::Probed(result)));
     }

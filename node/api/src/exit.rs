@@ -17,7 +17,7 @@ pub enum Exit {
     Refused = 2,
     /// The release has failed, and was rolled back.
     RolledBack = 3,
-    /// A person must act: the rollout is paused or blocked, `baton doctor` has a finding, or the daemon is in no mesh yet.
+    /// A person must act: the rollout is paused or blocked, `baton doctor` or `baton status --check` has a finding, or the daemon is in no mesh yet.
     Paused = 4,
     /// Another rollout is in the way.
     Conflict = 5,

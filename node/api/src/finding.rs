@@ -51,9 +51,9 @@ pub enum Severity {
 /// Changes of a problem that cause the events `problem` and `problem-ended`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Announcement {
-    /// Its beginning and its end.
+    /// Beginning and end.
     Both,
-    /// Its end: the beginning has an event of its own.
+    /// Only the end: the beginning has an event of its own.
     End,
     /// None: it has its own events, or only a person at the server could see it.
     Neither,
@@ -267,7 +267,9 @@ impl Finding {
     /// Returns the sentence that names the servers after the first one, or nothing.
     pub fn others(&self) -> String {
         match self.servers.as_slice() {
-            [_, others @ ..] if !others.is_empty() => format!(". Likewise on {}", named(others)),
+            [_, others @ ..] if !others.is_empty() => {
+                format!(". Also affected are {}", named(others))
+            }
             _ => String::new(),
         }
     }
@@ -314,7 +316,7 @@ mod tests {
         let [all] = Finding::merged((1..=20).map(full).collect()).try_into().unwrap();
         assert_eq!(
             all.lines(&Reader::default()),
-            ["n1: full. Likewise on n2, n3, n4, n5 and 15 more: baton doctor"]
+            ["n1: full. Also affected are n2, n3, n4, n5 and 15 more: baton doctor"]
         );
     }
 

@@ -36,6 +36,7 @@ macro_rules! commands {
 commands! {
     add_server() => "baton server add USER@HOST",
     admit(server, group) => "baton server allow {server} --group {group}",
+    allow_downtime(group) => "baton group set {group} --allow-downtime",
     apply_haproxy(group) => "baton lb haproxy -g {group} --apply /etc/haproxy/haproxy.cfg",
     apply_nginx(group) => "baton lb nginx -g {group} --apply",
     deploy(version, group) => "baton deploy {version} -g {group}",
@@ -52,7 +53,6 @@ commands! {
     renew_group(group) => "baton group create {group}",
     replace_server(server) => "baton server replace {server} USER@HOST",
     restart(group) => "baton restart -g {group}",
-    restart_with_downtime(group) => "baton restart -g {group} --allow-downtime",
     roll_back(group) => "baton rollback -g {group}",
     show_rollout(group) => "baton rollout show -g {group}",
     unadopt(group) => "baton unadopt -g {group}",
@@ -107,6 +107,11 @@ impl Fix {
             None => word.to_owned(),
         };
         Self { command: template.split(' ').map(fill).collect(), ..Self::default() }
+    }
+
+    /// Returns a command that stands in a stored text, and that the parser of the command line has accepted.
+    pub fn decoded(words: &[&str]) -> Self {
+        Self { command: words.iter().map(ToString::to_string).collect(), ..Self::default() }
     }
 
     /// Returns a step for which there is no command.

@@ -76,7 +76,7 @@ pub struct NodeHealth {
     /// Groups whose release has turned the visit off.
     #[serde(default)]
     pub unvisited: Vec<GroupName>,
-    /// Last fault that nginx has logged for each group within two minutes.
+    /// Fault of nginx for each group for which it has logged three within two minutes.
     #[serde(default)]
     pub nginx_faults: BTreeMap<GroupName, String>,
     /// Error of each destination to which this node fails to send notifications.

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
+use baton_protocol::released_text::NOT_NAMED;
 use serde::{Deserialize, Serialize};
 
 use crate::domains::Grant;
@@ -21,9 +22,6 @@ const HAPROXY_FILE: &str = "/etc/haproxy/haproxy.cfg";
 
 /// Runs the command in its arguments. Its output gets the name of its result only at its end.
 const SCRIPT: &str = r#"if "$@" >"$0.running" 2>&1; then mv "$0.running" "$0.done"; else mv "$0.running" "$0.failed"; fi"#;
-
-/// Beginning of the refusal of a node whose log does not have the order, perhaps not yet.
-pub const NOT_NAMED: &str = "has named it as a balancer of";
 
 /// Question of another node: how far the setup for a group is. The first one begins it.
 #[derive(Serialize, Deserialize)]

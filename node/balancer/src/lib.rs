@@ -32,7 +32,6 @@ use tokio::time::{Instant, sleep_until};
 
 use configuration::relist::Relisting;
 pub use haproxy::{HaProxy, first_of};
-pub use stats::FAILS_CHECK;
 
 /// Pause between two readings.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

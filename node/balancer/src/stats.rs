@@ -7,15 +7,13 @@ use baton_protocol::agent::balancer::{AgentLink, Server, Weighting};
 use baton_protocol::agent::requests::{Details, RequestCount};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
+use baton_protocol::released_text::FAILS_CHECK;
 use baton_protocol::slot::ServerName;
 
 use crate::pace::Figures;
 
 /// Weight of each server in HAProxy's configuration.
 pub(super) type ConfiguredWeights = BTreeMap<ServerName, u32>;
-
-/// Words after the state of a server that HAProxy's own check has taken down. The result of that check follows.
-pub const FAILS_CHECK: &str = ", by its check: ";
 
 /// Positions of the fields that are needed. HAProxy adds new fields only at the end.
 struct Columns {

@@ -20,6 +20,9 @@ const COPIED_MAX: usize = 20;
 /// Time for which a fault is a problem.
 const FAULT_LASTS_FOR: Duration = Duration::from_secs(120);
 
+/// Faults from which nginx has a problem. A single odd request wakes nobody.
+const FAULTS_MIN: usize = 3;
+
 const JOURNAL: &str = "/run/systemd/journal/socket";
 
 pub(super) async fn forward(board: Arc<Board>, groups: BTreeSet<GroupName>) {
@@ -37,17 +40,17 @@ pub(super) async fn forward(board: Arc<Board>, groups: BTreeSet<GroupName>) {
             if let Err(error) = copy(&group, &lines) {
                 tracing::debug!(%error, "nginx's errors are only in its own log");
             }
-            faults.extend(
-                lines
-                    .into_iter()
-                    .find_map(|line| line.fault)
-                    .map(|fault| (group, (Instant::now(), fault))),
-            );
+            for fault in lines.into_iter().filter_map(|line| line.fault) {
+                let latest = faults.entry(group.clone()).or_insert_with(Vec::new);
+                latest.insert(0, (Instant::now(), fault));
+                latest.truncate(FAULTS_MIN);
+            }
         }
-        faults.retain(|_, (at, _)| at.elapsed() < FAULT_LASTS_FOR);
-        board.nginx_faults.send_replace(
-            faults.iter().map(|(group, (_, fault))| (group.clone(), fault.clone())).collect(),
-        );
+        let recent = faults.iter().filter_map(|(group, latest)| {
+            let (at, fault) = latest.get(FAULTS_MIN - 1)?;
+            (at.elapsed() < FAULT_LASTS_FOR).then(|| (group.clone(), fault.clone()))
+        });
+        board.nginx_faults.send_replace(recent.collect());
         tokio::time::sleep(READ_EVERY).await;
     }
 }

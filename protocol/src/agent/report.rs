@@ -11,6 +11,7 @@ use crate::agent::requests::Details;
 use crate::agent::visit::{Site, VisitReport};
 use crate::codec::Field;
 use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, RevisionId, RolloutId, Round};
+use crate::released_text;
 use crate::slot::Slot;
 
 /// Answer to the leader's question. Also sent unasked when something changes.
@@ -287,21 +288,6 @@ pub enum Condition {
     },
 }
 
-/// Step of a service whose process is not ready yet, and still has time for that.
-pub(super) const STARTING: &str = "starting";
-
-/// The same under a permit.
-pub(super) const PROBING: &str = "probing";
-
-/// Step of a service whose pages fail, and which still has time to mend that.
-pub(super) const FAILING_VISIT: &str = "failing its visit";
-
-/// Step of a release of files that is not ready yet. Its copy takes a while if it has many.
-pub(super) const SWITCHING: &str = "switching its files";
-
-/// Words in the step of a drain that has waited for open connections for a while.
-pub const WAITS_FOR_CONNECTIONS: &str = "open connections get up to";
-
 /// Describes the connections that have outlasted a drain.
 pub fn left_open_in_words(count: u32) -> String {
     let subject = if count == 1 { "connection was" } else { "connections were" };
@@ -322,9 +308,7 @@ impl Condition {
     /// Returns the number that was given to [`Condition::moving`], unless it is 0.
     pub fn left_open(&self) -> Option<u32> {
         let Self::Moving { step } = self else { return None };
-        let (_, words) = step.rsplit_once("; ")?;
-        let count = words.split(' ').next()?.parse().ok()?;
-        (words == left_open_in_words(count)).then_some(count)
+        released_text::step(step).left_open
     }
 
     /// Whether the service is proven to serve.
@@ -335,7 +319,7 @@ impl Condition {
     /// Whether nothing is wrong with the service, and only time keeps it from being available.
     pub fn is_starting(&self) -> bool {
         match self {
-            Self::Moving { step } => step.starts_with(STARTING) || step.starts_with(SWITCHING),
+            Self::Moving { step } => released_text::step(step).is_starting,
             other => matches!(other, Self::Settling | Self::Unseen),
         }
     }
@@ -346,11 +330,7 @@ impl Condition {
             Self::Unready { reason } | Self::Dead { reason } | Self::SwitchedOff { reason } => {
                 Some(reason)
             }
-            Self::Moving { step } => {
-                let (name, rest) = step.split_once(" (")?;
-                let (cause, _) = rest.rsplit_once(')')?;
-                [STARTING, PROBING, FAILING_VISIT].contains(&name).then_some(cause)
-            }
+            Self::Moving { step } => released_text::step(step).cause,
             _ => None,
         }
     }

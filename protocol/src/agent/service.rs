@@ -18,8 +18,25 @@ const RESTARTS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_se
 /// takes half a minute, longer than a passing fault.
 const RESTARTS_MAX: u32 = 5;
 
-/// Result of a probe that finds nothing at the service's port.
-pub const REFUSED: &str = "connection refused";
+/// Reason why a service has not passed its probe.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum ProbeFailure {
+    /// Nothing listens at its port or socket.
+    #[error("{0}")]
+    Closed(String),
+    /// The machine is shutting down.
+    #[error("{}", super::shutdown::REASON)]
+    ShuttingDown,
+    /// The service gives no answer, or a bad one. The text may quote that answer.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for ProbeFailure {
+    fn from(text: String) -> Self {
+        Self::Other(text)
+    }
+}
 
 /// Shortest pause between two probes of a service that has just started, and the share of its time so far that the pause takes.
 const FIRST_PROBES_EVERY: Duration = Duration::from_millis(50);
@@ -57,7 +74,7 @@ pub enum ServiceEvent {
         reason: String,
     },
     /// Result of one readiness probe; `Err` describes the problem.
-    Probed(Result<(), String>),
+    Probed(Result<(), ProbeFailure>),
     /// Established connections to the service while it drains.
     Connections(Connections),
     /// Names of the settings that the node has changed since the process was started; `None` if there are none.
@@ -190,7 +207,7 @@ impl Process {
                 *self = Self::SwitchedOff { reason: reason.clone() };
             }
             ServiceEvent::Probed(result) => self.probed(now, result),
-            ServiceEvent::Ending { reason } => self.probed(now, &Err(reason.clone())),
+            ServiceEvent::Ending { reason } => self.probed(now, &Err(reason.clone().into())),
             ServiceEvent::Connections(_)
             | ServiceEvent::Outdated(_)
             | ServiceEvent::Memory(_)
@@ -209,7 +226,7 @@ impl Process {
         }
     }
 
-    fn probed(&mut self, now: Instant, result: &Result<(), String>) {
+    fn probed(&mut self, now: Instant, result: &Result<(), ProbeFailure>) {
         let Self::Running { ready_since, unready, looked_at, .. } = self else { return };
         *looked_at = now;
         match result {
@@ -219,7 +236,7 @@ impl Process {
             }
             Err(reason) => {
                 *ready_since = None;
-                *unready = Some(reason.clone());
+                *unready = Some(reason.to_string());
             }
         }
     }

@@ -250,6 +250,7 @@ impl From<FirstRollout> for Rollout {
             only: None,
             owner: None,
             approved: false,
+            last_hold: None,
             catches_up: false,
             settings: None,
             resumed_at: Default::default(),

@@ -21,6 +21,7 @@ use crate::fleet::maintenance::{MaintenanceKind, WorkState};
 use crate::fleet::permit::{PermitKind, PermitPhase};
 use crate::fleet::policy::PolicyChange;
 use crate::fleet::removed_group::GroupRemoval;
+use crate::fleet::rollout::HoldReason;
 use crate::fleet::settings::SettingsCommand;
 use crate::fleet::task::TaskOutcome;
 use crate::fleet::way_back::LimitsOrder;
@@ -467,6 +468,9 @@ pub enum Verdict {
     Block {
         /// Obstacle, and how to remove it.
         reason: String,
+        /// Kind of that reason.
+        #[serde(with = "Field::<6>")]
+        hold: Option<HoldReason>,
     },
     /// Continues a blocked rollout, because the obstacle is gone.
     Unblock,
@@ -474,6 +478,9 @@ pub enum Verdict {
     Pause {
         /// Reason of the pause, and what to do.
         reason: String,
+        /// Kind of that reason.
+        #[serde(with = "Field::<6>")]
+        hold: Option<HoldReason>,
     },
     /// Turns the rollout back to the previous release.
     Rollback {
@@ -493,14 +500,26 @@ pub enum Verdict {
     Retry(#[serde(with = "Variant::<4>")] ()),
 }
 
+impl HoldReason {
+    /// Returns the verdict that blocks a rollout for a reason of this kind.
+    pub fn block(self, reason: String) -> Verdict {
+        Verdict::Block { reason, hold: Some(self) }
+    }
+
+    /// Returns the verdict that pauses it.
+    pub fn pause(self, reason: String) -> Verdict {
+        Verdict::Pause { reason, hold: Some(self) }
+    }
+}
+
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Advance => f.write_str("next stage"),
             Self::Done => f.write_str("done"),
-            Self::Block { reason } => write!(f, "blocked: {reason}"),
+            Self::Block { reason, .. } => write!(f, "blocked: {reason}"),
             Self::Unblock => f.write_str("goes on"),
-            Self::Pause { reason } => write!(f, "paused: {reason}"),
+            Self::Pause { reason, .. } => write!(f, "paused: {reason}"),
             Self::Rollback { reason } => write!(f, "rolls back: {reason}"),
             Self::Retry(()) => f.write_str("goes on after a shared failure"),
             Self::RolledBack => f.write_str("rolled back"),
@@ -516,7 +535,7 @@ impl Verdict {
     /// Returns the reason of the verdict, if it has one.
     pub fn reason(&self) -> Option<&String> {
         match self {
-            Self::Block { reason } | Self::Pause { reason } | Self::Rollback { reason } => {
+            Self::Block { reason, .. } | Self::Pause { reason, .. } | Self::Rollback { reason } => {
                 Some(reason)
             }
             Self::Advance

@@ -20,10 +20,8 @@ use crate::id::{BootId, GroupName, LogIndex, MaintenanceId, NodeId, PermitId};
 use crate::level::Level;
 use crate::limits::REASON_BYTES_MAX;
 use crate::mutant::{self, Mutant};
+use crate::released_text::{self, UPGRADE};
 use crate::text;
-
-/// First words of the work of an upgrade. Below the third level, nothing else tells an upgrade from other work.
-pub const UPGRADE: &str = "upgrade of baton to ";
 
 /// Kind of the work on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,7 +36,7 @@ pub enum MaintenanceKind {
 impl MaintenanceKind {
     /// Returns the kind that was stated. Older programs state none, and mean the one that the text of the work shows.
     pub fn of(stated: Option<Self>, work: &str) -> Self {
-        stated.unwrap_or(if work.starts_with(UPGRADE) { Self::Upgrade } else { Self::Work })
+        stated.unwrap_or(if released_text::is_upgrade(work) { Self::Upgrade } else { Self::Work })
     }
 
     /// Returns the kind and the text with which a command asks for `work` in a mesh of `level`.

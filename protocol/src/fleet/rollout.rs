@@ -12,14 +12,22 @@ use crate::fleet::switch::SwitchStep;
 use crate::fleet::task::Task;
 use crate::fleet::way_back::RollbackLimits;
 use crate::id::{GroupName, KeyId, LogIndex, NodeId, ReleaseId, RolloutId};
+use crate::released_text;
 use crate::time::UnixTime;
 
-/// Words that follow "green" or "stage 2" in the reason of a pause for an approval. The lowest level has only this text.
-pub const AWAITS_APPROVAL: &str = " awaits your approval.";
-
-/// Returns whether this is the reason of a pause for an approval. Other reasons have a colon before anything that they quote.
-pub fn is_approval(reason: &str) -> bool {
-    reason.split_once(AWAITS_APPROVAL).is_some_and(|(subject, _)| !subject.contains(':'))
+/// Kind of the reason for which a rollout is paused or blocked, as far as anything depends on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HoldReason {
+    /// The next step awaits an approval.
+    Approval,
+    /// Most servers fail their probe.
+    SharedFailure,
+    /// A page fails on old and new instances alike.
+    SharedPage,
+    /// A server is not ready on the previous release either.
+    IncompleteRollback,
+    /// Any other failure or obstacle.
+    Other,
 }
 
 /// Rollout that is under way or has ended.
@@ -89,6 +97,9 @@ pub struct Rollout {
     /// Whether that key has given the approval for the next stage. Any pause takes it back.
     #[serde(with = "Field::<6>")]
     pub approved: bool,
+    /// Kind of the last reason to pause or block. Below the sixth level, only the words of that reason tell it.
+    #[serde(with = "Field::<6>")]
+    pub last_hold: Option<HoldReason>,
 }
 
 /// State of a rollout.
@@ -169,13 +180,25 @@ impl Rollout {
 
     /// Returns whether the soak is over and the gates have passed, and only an approval is missing.
     pub fn awaits_approval(&self) -> bool {
-        matches!(&self.phase, RolloutPhase::Paused { reason, ordered: false, back: None } if is_approval(reason))
+        matches!(&self.phase, RolloutPhase::Paused { ordered: false, back: None, .. })
+            && self.hold() == Some(HoldReason::Approval)
+    }
+
+    /// Returns why the rollout is paused or blocked, if it is.
+    pub fn hold(&self) -> Option<HoldReason> {
+        let (RolloutPhase::Paused { reason, .. } | RolloutPhase::Blocked { reason, .. }) =
+            &self.phase
+        else {
+            return None;
+        };
+        Some(self.last_hold.unwrap_or_else(|| released_text::hold(reason)))
     }
 
     pub(super) fn pause(&mut self, reason: &str, ordered: bool) {
         let (reason, back) = (reason.to_owned(), self.back().cloned());
         self.phase = RolloutPhase::Paused { reason, back, ordered };
         self.approved = false;
+        self.last_hold = self.last_hold.and(Some(HoldReason::Other));
     }
 
     /// Returns the release that the members run at the end, if the rollout keeps its direction.

@@ -7,6 +7,7 @@ use crate::fleet::findings::{Findings, GuardResult};
 use crate::fleet::group::{Group, Standing};
 use crate::fleet::permit::Permit;
 use crate::fleet::release::Release;
+use crate::fleet::rollout::HoldReason;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::fleet::task::TaskOutcome;
@@ -59,6 +60,7 @@ impl Fleet {
         // Stages try a new release on a few servers first. They must not slow down the way back from a bad one.
         let is_proven = group.stable.is_none() || group.completed.contains(&new.release);
         let last_stage = group.policy.stages.len().saturating_sub(1);
+        let is_sixth_level = self.level >= Level::SIXTH;
         let has_owner =
             self.level >= Level::SIXTH && matches!(verified.command, Command::CreateRollout(_));
         let mut rollout = Rollout {
@@ -89,6 +91,7 @@ impl Fleet {
             only: None,
             owner: verified.operator.as_ref().filter(|_| has_owner).map(|operator| operator.key),
             approved: false,
+            last_hold: is_sixth_level.then_some(HoldReason::Other),
         };
         rollout.pause_for_task(None);
         // A restart must not undo the choice of another service whose first release is still to come.
@@ -377,10 +380,11 @@ impl Fleet {
         match verdict {
             Verdict::Advance => self.advance(name, now)?,
             Verdict::Done => self.complete(name, now)?,
-            Verdict::Block { reason } => {
+            Verdict::Block { reason, hold } => {
                 let rollout = self.active_mut(name)?;
                 let (reason, back) = (reason.clone(), rollout.back().cloned());
-                rollout.phase = RolloutPhase::Blocked { reason, back };
+                (rollout.phase, rollout.last_hold) =
+                    (RolloutPhase::Blocked { reason, back }, *hold);
             }
             Verdict::Unblock => {
                 let rollout = self.active_mut(name)?;
@@ -388,7 +392,11 @@ impl Fleet {
                     rollout.phase = RolloutPhase::under_way(rollout.back().cloned());
                 }
             }
-            Verdict::Pause { reason } => self.active_mut(name)?.pause(reason, false),
+            Verdict::Pause { reason, hold } => {
+                let rollout = self.active_mut(name)?;
+                rollout.pause(reason, false);
+                rollout.last_hold = *hold;
+            }
             Verdict::Rollback { reason } => events.extend(self.turn_back(name, reason)?),
             Verdict::Retry(()) => {
                 let rollout = self.active_mut(name)?;

@@ -31,7 +31,7 @@ enum Stage {
     Sighted,
     Confirmed,
     Lasting,
-    /// It has lasted, and has not been seen since this time.
+    /// The problem has lasted, and has not been seen since this time.
     Gone(UnixTime),
 }
 

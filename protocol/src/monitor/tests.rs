@@ -31,7 +31,7 @@ fn pronounce(mesh: &mut Mesh, verdict: Verdict) {
 fn a_pause_is_told_at_once_after_an_hour_and_then_daily() {
     let (mut mesh, mut observer) = observed();
     assert_eq!(observer.observe_log(&mesh.fleet, NOW), []);
-    pronounce(&mut mesh, Verdict::Pause { reason: "awaits an approval".to_owned() });
+    pronounce(&mut mesh, Verdict::Pause { hold: None, reason: "awaits an approval".to_owned() });
     let mut told = Vec::new();
     for minute in 0..50 * 60 {
         let events = observer.observe_log(&mesh.fleet, UnixTime(NOW.0 + minute * 60));
@@ -50,11 +50,13 @@ fn a_blocked_rollout_is_told_once_although_its_reason_changes() {
     let (mut mesh, mut observer) = observed();
     let mut events = Vec::new();
     for reason in ["n2 is silent", "n2 is not ready"] {
-        pronounce(&mut mesh, Verdict::Block { reason: reason.to_owned() });
+        pronounce(&mut mesh, Verdict::Block { hold: None, reason: reason.to_owned() });
         events.extend(observer.observe_log(&mesh.fleet, NOW));
     }
     assert_eq!(kinds(&events), ["rollout-waiting"]);
-    for verdict in [Verdict::Unblock, Verdict::Block { reason: "n2 is silent".to_owned() }] {
+    for verdict in
+        [Verdict::Unblock, Verdict::Block { hold: None, reason: "n2 is silent".to_owned() }]
+    {
         pronounce(&mut mesh, verdict);
         events.extend(observer.observe_log(&mesh.fleet, NOW));
     }

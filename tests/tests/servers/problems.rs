@@ -23,7 +23,7 @@ const SHOP: &str = r#"
 const version = require("fs").readFileSync("VERSION", "utf8");
 require("http").createServer((request, answer) => {
   answer.statusCode = request.headers.host.startsWith("other.") ? 400 : 200;
-  if (request.url == "/cookies") answer.setHeader("set-cookie", "x".repeat(200000));
+  if (request.url.startsWith("/cookies")) answer.setHeader("set-cookie", "x".repeat(200000));
   request.resume().on("end", () => answer.end(version));
 }).listen(process.argv[2]);
 "#;
@@ -173,7 +173,7 @@ fn failing_build(shop: &Shop, words: &str) {
         shop.lab[server].output(&format!("cd /srv/shop && git init -qb main && {COMMIT}"));
     }
     typed(&shop.lab, "baton --ssh web2 follow git+file:///srv/shop#main --every 2s", 0);
-    assert!(shop.follow_advice("web1", words).contains("false"));
+    assert!(shop.follow_advice("web1", words).contains("the build failed"));
     shop.lab["web2"].output(&format!("cd /srv/shop && sed -i /^build/d baton.toml && {COMMIT}"));
     shop.lab["web1"].wait_for("curl -s localhost:8000 | grep web2 && baton rollout show --wait");
 }
@@ -227,7 +227,7 @@ fn good_deployments_and_a_guarded_reboot_are_no_problem_and_a_fault_of_nginx_is(
 
     // Notifications come in their order, so any earlier one is there before this one.
     within(60, "nginx's line in the logs", || {
-        typed(&shop.lab, "curl -sk https://shop.example/cookies; sleep 6; baton logs", 0)
+        typed(&shop.lab, "curl -sk 'https://shop.example/cookies?[1-3]'; sleep 6; baton logs", 0)
             .contains("nginx: [error]")
     });
     shop.follow_advice("web2", "nginx on lb1 fails requests: upstream sent too big header");

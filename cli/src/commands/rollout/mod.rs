@@ -16,6 +16,7 @@ use baton_protocol::fleet::command::Order;
 use baton_protocol::id::{GroupName, PermitId};
 use serde_json::json;
 
+use crate::cli::advice::for_reader;
 use crate::options::group::GroupOption;
 use crate::options::shared::Shared;
 use crate::options::value::parse_duration;
@@ -175,8 +176,13 @@ fn in_rows(view: &RolloutView) -> String {
         .leader
         .is_none()
         .then_some("this server reaches no leader, so this state may be old: baton doctor");
-    let reason: String =
-        view.reason.as_deref().into_iter().chain(stale).map(|it| format!("\n{it}")).collect();
+    let reason: String = view
+        .reason
+        .as_deref()
+        .into_iter()
+        .chain(stale)
+        .map(|it| format!("\n{}", for_reader(it)))
+        .collect();
     let task = |task: &TaskView| {
         let node = task.node.as_ref().map(|node| format!(" on {node}"));
         format!(

@@ -128,8 +128,10 @@ pub async fn join(mesh: &Mesh, server: &Remote, role: MemberRole) -> Result<(), 
         server.run(&format!("baton join{}", instead.unwrap_or_default()), Input::Text(&token))?;
     if !ended.succeeded {
         let why = ended.stderr.trim().trim_start_matches("baton: ");
-        let advice =
-            if why.contains("is called") { "" } else { "\nOpen tcp/7400 between all servers" };
+        let status = server.ask::<Status>("status", Input::Nothing);
+        let is_unheard =
+            status.is_ok_and(|status| status.refused.is_none() && status.node.is_none());
+        let advice = if is_unheard { "\nOpen tcp/7400 between all servers" } else { "" };
         return Err(Failed::error(format!("{}: {why}{advice}", server.host)));
     }
     Ok(())

@@ -37,6 +37,9 @@ pub struct PastRollout {
     /// Whether the rollout has failed, so that the next deployment replaces it.
     #[serde(default)]
     pub awaits_correction: bool,
+    /// Whether the rollout is paused only until a person approves its next step.
+    #[serde(default)]
+    pub awaits_approval: bool,
     /// Whether the rollout is over.
     pub over: bool,
     /// Person who asked for the rollout.
@@ -81,6 +84,7 @@ pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> 
             },
             back: rollout.is_back(),
             awaits_correction: !rollout.phase.is_over() && fleet.awaits_correction(group),
+            awaits_approval: rollout.awaits_approval(),
             over: rollout.phase.is_over(),
             person: rollout.person.clone(),
             key: order.and_then(|entry| entry.key.as_ref()).map(ToString::to_string),

@@ -18,6 +18,7 @@ use baton_protocol::fleet::task::{Task, TaskOutcome};
 use baton_protocol::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName};
 use baton_protocol::level::Level;
 use baton_protocol::node::Node;
+use baton_protocol::released_text::{self, NO_READER};
 use baton_protocol::slot::SideBySide;
 use baton_protocol::time::{Instant, UnixTime};
 use schemars::JsonSchema;
@@ -30,9 +31,6 @@ use baton_files::paths::is_database;
 
 /// Number of earlier rollouts whose duration is shown.
 const TIMED_MAX: usize = 3;
-
-/// Beginning of the warning that concerns only a restart.
-const NO_READER: &str = "baton is not connected to a balancer";
 
 /// Facts of a release's `baton.toml` that change its plan.
 #[derive(Clone, Copy, Debug)]
@@ -165,7 +163,7 @@ impl Plan {
     #[must_use]
     pub fn for_release(mut self, traits: Option<ReleaseTraits>) -> Self {
         if traits.is_some_and(|it| it.is_files || it.has_balancer_delay) {
-            self.warnings.retain(|it| !it.starts_with(NO_READER));
+            self.warnings.retain(|it| !released_text::lacks_balancer(it));
         }
         match traits.map(|it| it.is_files) {
             Some(true) => self.is_files = true,

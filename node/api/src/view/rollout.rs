@@ -5,10 +5,9 @@ use core::fmt;
 use baton_protocol::agent::gates::{GateReading, GateResult};
 use baton_protocol::agent::report::{Condition, ServiceReport};
 use baton_protocol::baton_toml::task::TaskTime;
-use baton_protocol::coordinator::judge::{SHARED_FAILURE, SHARED_PAGE};
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::group::{Group, Ports, Standing};
-use baton_protocol::fleet::rollout::{Rollout, RolloutPhase, is_approval};
+use baton_protocol::fleet::rollout::{HoldReason, Rollout, RolloutPhase};
 use baton_protocol::fleet::switch::SwitchStep;
 use baton_protocol::fleet::task::{Task, TaskOutcome};
 use baton_protocol::id::{GateName, GroupName, NodeName, RolloutId};
@@ -513,12 +512,11 @@ pub fn rollout_summary(
         restart: rollout.restart,
         catches_up: rollout.catches_up,
         settings: rollout.settings.as_ref().map(|it| it.names.clone()),
-        awaits_approval: phase == RolloutState::Paused
-            && reason.as_deref().is_some_and(is_approval),
-        awaits_dependency: phase == RolloutState::Blocked
-            && reason
-                .as_ref()
-                .is_some_and(|it| it.starts_with(SHARED_FAILURE) || it.starts_with(SHARED_PAGE)),
+        awaits_approval: rollout.awaits_approval(),
+        awaits_dependency: matches!(
+            rollout.hold(),
+            Some(HoldReason::SharedFailure | HoldReason::SharedPage)
+        ),
         awaits_correction: is_last && fleet.awaits_correction(group),
         replaced_by: rollout.replaced_by.map(|release| fleet.version_of(release)),
         goes_back: is_last && group.is_going_back(),

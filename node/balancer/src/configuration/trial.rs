@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use baton_protocol::agent::balancer::AgentLink;
+use baton_protocol::released_text;
 use baton_protocol::slot::Slot;
 
-use crate::FAILS_CHECK;
 use crate::checks::{CheckedServer, Checks};
 use baton_api::client::Client;
 use baton_api::exit::Exit;
@@ -133,7 +133,7 @@ impl Trial<'_> {
                 ))
             }
             // The agent takes an empty slot down itself, so this is a service that should get requests, if the group has a release.
-            _ if seen.state.contains(FAILS_CHECK) && self.view.has_process.is_some() => {
+            _ if released_text::fails_check(&seen.state) && self.view.has_process.is_some() => {
                 Some(format!("{name} is {}, so HAProxy sends nothing to it", seen.state))
             }
             _ => None,

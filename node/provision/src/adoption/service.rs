@@ -313,7 +313,7 @@ pub(super) async fn readiness(
     let ask = async |what: &Probe| {
         let mut ready = Readiness::by(what.clone());
         ready.question.headers.extend(request.host.clone().map(|host| ("host".to_owned(), host)));
-        probe(&ready, Path::new("/"), None, &secrets).await
+        probe(&ready, Path::new("/"), None, &secrets).await.map_err(|failure| failure.to_string())
     };
     // A service that answers at every path has no path of its own for this, and its next version may refuse a guessed one.
     if path.is_none() && ask(&at(UNKNOWN_PATH)).await.is_ok() {

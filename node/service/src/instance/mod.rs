@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use baton_protocol::agent::controller::{Balance, ServiceAction};
 use baton_protocol::agent::port::PortCheck;
+use baton_protocol::agent::service::ProbeFailure;
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::agent::warm_up::WarmUp;
 use baton_protocol::baton_toml::service::{Probe, Run};
@@ -96,7 +97,7 @@ struct Service<S> {
     weight: Weight,
     /// Whether this is the only slot, or the active one of two.
     is_active: bool,
-    probed: mpsc::Sender<(ReleaseId, Result<(), String>)>,
+    probed: mpsc::Sender<(ReleaseId, Result<(), ProbeFailure>)>,
 }
 
 /// Starts the task of one service. It first reports what is running.

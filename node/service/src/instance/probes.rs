@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use baton_protocol::agent::service::{ServiceEvent, pause_until_ready};
+use baton_protocol::agent::service::{ProbeFailure, ServiceEvent, pause_until_ready};
 use baton_protocol::baton_toml::service::Probe;
 use baton_protocol::id::ReleaseId;
 
@@ -25,7 +25,7 @@ impl<S: Supervisor> Service<S> {
             tokio::spawn(async move {
                 let answer = match user {
                     Ok(user) => probe(&what, &tree, user, &secrets).await,
-                    Err(reason) => Err(reason),
+                    Err(reason) => Err(reason.into()),
                 };
                 let _ = answers.send((release, answer)).await;
             });
@@ -34,17 +34,26 @@ impl<S: Supervisor> Service<S> {
             .map_or(ready.interval, |it| pause_until_ready(it.elapsed(), ready.interval))
     }
 
-    pub(super) async fn take_answer(&mut self, release: ReleaseId, answer: Result<(), String>) {
+    pub(super) async fn take_answer(
+        &mut self,
+        release: ReleaseId,
+        answer: Result<(), ProbeFailure>,
+    ) {
         self.probing = false;
         if self.warm_up.believes_probe(self.awake_time())
             && self.running.as_ref().is_some_and(|running| running.release == release)
         {
-            let answer = if answer.is_ok() { self.check_port().await } else { answer };
+            let answer = if answer.is_ok() {
+                self.check_port().await.map_err(ProbeFailure::Other)
+            } else {
+                answer
+            };
             if answer.is_ok() {
                 self.passed_probe();
                 self.tend_workers().await;
             }
-            let answer = answer.map_err(|seen| self.crash.clone().unwrap_or(seen));
+            let answer =
+                answer.map_err(|seen| self.crash.clone().map_or(seen, ProbeFailure::Other));
             self.tell(ServiceEvent::Probed(answer)).await;
             let is_so = self
                 .setup

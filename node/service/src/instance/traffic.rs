@@ -4,8 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 
 use baton_protocol::agent::controller::Balance;
+use baton_protocol::agent::service::ProbeFailure;
 use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::agent::shutdown::{self, Input, ShutdownDrain, Step};
+use baton_protocol::agent::shutdown::{Input, ShutdownDrain, Step};
 use baton_protocol::failpoint::{self, Failpoint};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -94,7 +95,7 @@ impl<S: Supervisor> Service<S> {
         loop {
             let input = match steps.step() {
                 Step::Withdraw => {
-                    self.tell(ServiceEvent::Probed(Err(shutdown::REASON.to_owned()))).await;
+                    self.tell(ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown))).await;
                     agent_check.inspect(|it| {
                         it.set(self.setup.launcher.balanced_as(), AgentState::DownDrain)
                     });

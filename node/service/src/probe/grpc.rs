@@ -11,6 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::connect;
 use crate::command;
 use crate::secrets::Secrets;
+use baton_protocol::agent::service::ProbeFailure;
 
 /// Bytes of an answer that are read. A real one has seven.
 const ANSWER_BYTES_MAX: usize = 1024;
@@ -31,8 +32,17 @@ struct Answer {
 }
 
 /// Asks `host:port` about the whole server, or `host:port/NAME` about one of its services.
-pub(super) async fn ask(target: &str, secrets: &Secrets) -> Result<(), String> {
+pub(super) async fn ask(target: &str, secrets: &Secrets) -> Result<(), ProbeFailure> {
     let (address, service) = target.split_once('/').unwrap_or((target, ""));
+    Ok(check(connect(address).await?, address, service, secrets).await?)
+}
+
+async fn check(
+    stream: tokio::net::TcpStream,
+    address: &str,
+    service: &str,
+    secrets: &Secrets,
+) -> Result<(), String> {
     let question = Question { service: service.to_owned() }.encode_to_vec();
     let length = u32::try_from(question.len()).unwrap_or(u32::MAX).to_be_bytes();
     let request = Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
@@ -43,7 +53,7 @@ pub(super) async fn ask(target: &str, secrets: &Secrets) -> Result<(), String> {
         .map_err(|error| format!("{address}: {error}"))?;
     let failed =
         |error: hyper::Error| format!("{address} does not answer in HTTP/2 without TLS ({error})");
-    let stream = TokioIo::new(connect(address).await?);
+    let stream = TokioIo::new(stream);
     let (mut sender, connection) =
         http2::handshake(TokioExecutor::new(), stream).await.map_err(failed)?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));

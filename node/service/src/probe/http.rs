@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU16;
 
+use baton_protocol::agent::service::ProbeFailure;
 use baton_protocol::baton_toml::question::HttpQuestion;
 use baton_protocol::baton_toml::service::http_port;
 use http_body_util::{BodyExt, Empty};
@@ -14,7 +15,7 @@ use tokio::net::UnixStream;
 use tokio_util::either::Either;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{connect, page, said, tls};
+use super::{connect, page, tls, unconnected};
 use crate::command;
 use crate::secrets::Secrets;
 use baton_host::processes;
@@ -28,9 +29,9 @@ pub(super) async fn ask(
     question: &HttpQuestion,
     user: Option<ProcessUser>,
     secrets: &Secrets,
-) -> Result<(), String> {
+) -> Result<(), ProbeFailure> {
     let (response, _connection) = send(address, question, user).await?;
-    judge(response, question, secrets).await
+    Ok(judge(response, question, secrets).await?)
 }
 
 /// Answer whose body arrives as long as the task beside it runs.
@@ -41,13 +42,14 @@ pub(crate) async fn send(
     address: &str,
     question: &HttpQuestion,
     user: Option<ProcessUser>,
-) -> Result<Answered, String> {
+) -> Result<Answered, ProbeFailure> {
     let uri: Uri = address.parse().map_err(|error| format!("{address}: {error}"))?;
     let (scheme, usual_port) = if question.has_tls { ("https", "443") } else { ("http", "80") };
     if uri.scheme_str() != Some(scheme) {
         return Err(format!(
             "{address}: write http:// or https:// in ready.http itself, and not in a variable"
-        ));
+        )
+        .into());
     }
     let authority = uri.authority().ok_or_else(|| format!("{address}: no host"))?;
     // Another program may answer at the usual port, so only an address that names no port at all goes there.
@@ -77,16 +79,19 @@ pub(crate) async fn send(
     };
     exchange(stream, request).await.map_err(|error| {
         if error.is_parse() {
-            return format!("{address} does not speak HTTP/1.1. For gRPC, write grpc under [ready], and else tcp or command ({})", in_full(&error));
+            return format!("{address} does not speak HTTP/1.1. For gRPC, write grpc under [ready], and else tcp or command ({})", in_full(&error)).into();
         }
         // An engine accepts connections to a published port, even if nothing in the container listens there.
-        format!("{address} closes the connection without an answer; does the service listen on another port? ({})", in_full(&error))
+        format!("{address} closes the connection without an answer; the service is still starting, or listens on another port ({})", in_full(&error)).into()
     })
 }
 
 /// Connects to a unix socket of the service. The daemon's own rights would also open those of Docker or of baton itself.
-async fn connect_to_service(path: &str, user: Option<ProcessUser>) -> Result<UnixStream, String> {
-    let failed = |error| format!("{path}: {}", said(&error));
+async fn connect_to_service(
+    path: &str,
+    user: Option<ProcessUser>,
+) -> Result<UnixStream, ProbeFailure> {
+    let failed = |error| unconnected(&format!("{path}: "), &error);
     let stream = UnixStream::connect(path).await.map_err(failed)?;
     let listener = stream.peer_cred().map_err(failed)?;
     // The credentials name whoever has begun to listen, which systemd does for a unit with a `.socket`.
@@ -98,7 +103,7 @@ async fn connect_to_service(path: &str, user: Option<ProcessUser>) -> Result<Uni
         != user.as_ref().map_or_else(|| rustix::process::geteuid().as_raw(), ProcessUser::id)
         && !is_passed_on()
     {
-        return Err(format!("{path}: another user than the service's listens there"));
+        return Err(format!("{path}: another user than the service's listens there").into());
     }
     Ok(stream)
 }

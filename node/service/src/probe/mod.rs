@@ -11,7 +11,7 @@ mod tls;
 use std::ffi::OsString;
 use std::path::Path;
 
-use baton_protocol::agent::service::REFUSED;
+use baton_protocol::agent::service::ProbeFailure;
 use baton_protocol::baton_toml::service::{Probe, Readiness};
 use tokio::net::TcpStream;
 use tokio::process::Command;
@@ -33,22 +33,22 @@ pub async fn probe(
     tree: &Path,
     user: Option<ProcessUser>,
     secrets: &Secrets,
-) -> Result<(), String> {
+) -> Result<(), ProbeFailure> {
     let asked = async {
         match &ready.probe {
             Probe::Http(address) => http::ask(address, &ready.question, user, secrets).await,
             Probe::Grpc(target) => grpc::ask(target, secrets).await,
             Probe::Tcp(address) => connect(address).await.map(drop),
-            Probe::Command(command) => run(command, tree, user, secrets).await,
+            Probe::Command(command) => Ok(run(command, tree, user, secrets).await?),
             Probe::Nothing(()) => Ok(()),
         }
     };
     let within = ready.timeout;
-    timeout(within, asked).await.unwrap_or_else(|_| Err(format!("no answer in {within:?}")))
+    timeout(within, asked).await.unwrap_or_else(|_| Err(format!("no answer in {within:?}").into()))
 }
 
-async fn connect(address: &str) -> Result<TcpStream, String> {
-    TcpStream::connect(address).await.map_err(|error| said(&error))
+async fn connect(address: &str) -> Result<TcpStream, ProbeFailure> {
+    TcpStream::connect(address).await.map_err(|error| unconnected("", &error))
 }
 
 async fn run(
@@ -64,15 +64,17 @@ async fn run(
     command.args(words).args(arguments).current_dir(tree);
     command.env_clear().envs(program::environment());
     let ended = command::run(command).await;
-    let ended = ended.map_err(|error| format!("{program}: {}", said(&error)))?;
+    let ended = ended.map_err(|error| format!("{program}: {error}"))?;
     if ended.status.success() { Ok(()) } else { Err(ended.without(secrets)) }
 }
 
-/// Returns an error of the operating system in plain words, without its number.
-fn said(error: &std::io::Error) -> String {
+/// Returns why there is no connection, after these words.
+fn unconnected(place: &str, error: &std::io::Error) -> ProbeFailure {
     match error.kind() {
-        std::io::ErrorKind::ConnectionRefused => REFUSED.to_owned(),
-        _ => error.to_string(),
+        std::io::ErrorKind::ConnectionRefused => {
+            ProbeFailure::Closed(format!("{place}connection refused"))
+        }
+        _ => ProbeFailure::Other(format!("{place}{error}")),
     }
 }
 
@@ -91,7 +93,9 @@ mod tests {
 
     async fn probe(what: &Probe, tree: &Path, timeout: Duration) -> Result<(), String> {
         let ready = Readiness { timeout, ..Readiness::by(what.clone()) };
-        super::probe(&ready, tree, None, &Secrets::default()).await
+        super::probe(&ready, tree, None, &Secrets::default())
+            .await
+            .map_err(|failure| failure.to_string())
     }
 
     async fn asked(question: Probe) -> Result<(), String> {
@@ -117,6 +121,21 @@ mod tests {
 
     async fn asked_http(answer: &'static str) -> Result<(), String> {
         asked(Probe::Http(format!("http://{}/health?full=1", server(answer).await))).await
+    }
+
+    #[tokio::test]
+    async fn a_page_that_quotes_its_database_is_no_closed_port() {
+        let address =
+            server("HTTP/1.1 503 Ill\r\ncontent-length: 22\r\n\r\ndb: connection refused").await;
+        let ready = Readiness {
+            timeout: 5 * SECOND,
+            ..Readiness::by(Probe::Http(format!("http://{address}/health?full=1")))
+        };
+        let answer = super::probe(&ready, Path::new("/"), None, &Secrets::default()).await;
+        assert_eq!(
+            answer,
+            Err(ProbeFailure::Other("status 503: db: connection refused".to_owned()))
+        );
     }
 
     #[tokio::test]
@@ -148,7 +167,9 @@ mod tests {
         ready.question.socket = Some(path.display().to_string());
         ready.question.statuses = vec![401];
         let ask = async |ready: &Readiness, user| {
-            super::probe(ready, Path::new("/"), user, &Secrets::default()).await
+            super::probe(ready, Path::new("/"), user, &Secrets::default())
+                .await
+                .map_err(|failure| failure.to_string())
         };
         assert!(ask(&ready, None).await.unwrap_err().ends_with("set host under [ready]"));
         ready.question.headers.insert("host".to_owned(), "shop.example".to_owned());

@@ -184,7 +184,12 @@ impl Visitor {
         let sent = http::send(&address, &question, self.user.clone()).await;
         // The advice after a semicolon is for a probe.
         sent.map_err(|why| {
-            why.replace(&address, &origin).split("; ").next().unwrap_or_default().to_owned()
+            why.to_string()
+                .replace(&address, &origin)
+                .split("; ")
+                .next()
+                .unwrap_or_default()
+                .to_owned()
         })
     }
 }

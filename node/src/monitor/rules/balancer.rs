@@ -1,12 +1,32 @@
 //! Check of the balancer beside a node.
 
+use std::collections::BTreeMap;
+
 use super::Observations;
 use baton_api::finding::{Finding, FindingKind};
 use baton_api::fix::Fix;
 use baton_api::health::{BalancerFault, BalancerProblem};
 use baton_api::view::GroupView;
-use baton_balancer::FAILS_CHECK;
 use baton_host::config::BalancerKind;
+use baton_protocol::released_text;
+
+/// Topic of a balancer that cannot be read.
+pub const UNREADABLE: &str = "unreadable";
+
+/// Leaves one problem for each such balancer: the leader and the self-check both find it. If its site is down too, that has the same fix.
+pub fn join_duplicates(found: &mut Vec<Finding>) {
+    let mut fixes = BTreeMap::new();
+    found.retain(|finding| {
+        let place = (finding.group.clone(), finding.servers.clone());
+        finding.topic != UNREADABLE
+            || (!fixes.contains_key(&place)
+                && fixes.insert(place, finding.fixes.first().cloned()).is_none())
+    });
+    for site in found.iter_mut().filter(|finding| finding.kind == FindingKind::Site) {
+        let fix = fixes.get(&(site.group.clone(), site.servers.clone())).cloned().flatten();
+        site.fixes.splice(..0, fix);
+    }
+}
 
 /// Names mistakes in the configuration of a balancer. `baton lb` corrects most of them.
 pub fn check(seen: &Observations) -> Vec<Finding> {
@@ -41,8 +61,7 @@ pub fn failed_check(group: &GroupView, server: &str, reason: &str) -> Option<Fin
     });
     let finding =
         FindingKind::Balancer.of_server(server, format!("the service is ready, but {reason}"));
-    reason
-        .contains(FAILS_CHECK)
+    released_text::fails_check(reason)
         .then(|| finding.in_group(&group.name).about("check").fix(Fix::manual(edit)).fixes(writes))
 }
 
@@ -149,7 +168,7 @@ fn judge(
         ),
     };
     let (topic, server) = match fault {
-        BalancerFault::Unreadable { .. } => ("unreadable".to_owned(), node),
+        BalancerFault::Unreadable { .. } => (UNREADABLE.to_owned(), node),
         BalancerFault::NotFollowed { problem, .. } => (problem.clone(), node),
         BalancerFault::MissingServer { server } => (format!("missing on {node}"), server.as_str()),
         BalancerFault::NoAgentCheck { server } => {

@@ -26,11 +26,15 @@ pub fn check(seen: &Observations) -> Vec<Finding> {
     found
 }
 
-/// Returns the command that restarts a group. One whose cap allows no restart needs a consent.
-pub fn restart(group: &GroupView) -> Fix {
+/// Returns the steps that restart a group. A single server first needs a consent.
+pub fn restart(group: &GroupView) -> Vec<Fix> {
+    let restart = Fix::restart(&group.name);
     match group.limit.is_none() && group.members == 1 {
-        true => Fix::restart_with_downtime(&group.name),
-        false => Fix::restart(&group.name),
+        true => vec![
+            restart,
+            Fix::allow_downtime(&group.name).hint("before that, to accept a short outage"),
+        ],
+        false => vec![restart],
     }
 }
 
@@ -80,6 +84,8 @@ fn of_servers(seen: &Observations, group: &GroupView) -> Vec<Finding> {
         found.push(match group.unavailable.get(server) {
             // The alarm speaks for all of them, and they still get users.
             Some(_) if group.alarms.contains_key(&AlarmKind::SharedFailure) => continue,
+            // So does the balancer that cannot be read.
+            Some(why) if group.front.unread.iter().any(|(_, reason)| reason == why) => continue,
             Some(why) => balancer::failed_check(group, server, why).unwrap_or_else(|| {
                 FindingKind::Service
                     .of_group(name, format!("{server} is out of service: {why}"))
@@ -143,12 +149,9 @@ fn of_servers(seen: &Observations, group: &GroupView) -> Vec<Finding> {
 
 fn of_balancers(seen: &Observations, group: &GroupView) -> Vec<Finding> {
     let (name, front) = (&group.name, &group.front);
-    // Without any other balancer, that is the reason why each server is out of service.
-    let unread = front.unread.iter().filter(|(server, why)| {
-        !seen.is_excused(server) && !group.unavailable.values().any(|reason| reason == *why)
-    });
+    let unread = front.unread.iter().filter(|(server, _)| !seen.is_excused(server));
     let mut found = Vec::from_iter(unread.map(|(server, why)| {
-        FindingKind::Balancer.of_group(name, why).on(server).about("unreadable")
+        FindingKind::Balancer.of_group(name, why).on(server).about(balancer::UNREADABLE)
     }));
     if let Some(server) =
         front.off.iter().chain(&front.lost).next().filter(|_| group.watchers.is_empty())
@@ -173,7 +176,7 @@ fn of_balancers(seen: &Observations, group: &GroupView) -> Vec<Finding> {
             named(&front.lacking_proxies)
         );
         found.push(
-            FindingKind::Balancer.of_group(name, problem).about("untrusted").fix(restart(group)),
+            FindingKind::Balancer.of_group(name, problem).about("untrusted").fixes(restart(group)),
         );
     }
     let certificates = front.certificates.iter().filter_map(|certificate| {

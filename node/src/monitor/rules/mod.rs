@@ -71,6 +71,7 @@ impl Observations {
         }));
         found.extend(connections::unexplained(self, &found));
         found.extend(CERTAIN.iter().flat_map(|rule| rule(self)));
+        balancer::join_duplicates(&mut found);
         found.sort_by_key(|finding| finding.severity);
         found
     }

@@ -27,6 +27,16 @@ pub fn of(seen: &Observations) -> Vec<Notice> {
         notices.of_settings(group);
         group.last_rollout.iter().for_each(|rollout| notices.of_rollout(rollout));
     }
+    for (group, site) in status.sites.iter().filter(|(_, site)| site.usual_status == Some(404)) {
+        let address = site
+            .views
+            .iter()
+            .filter(|view| view.status == site.usual_status)
+            .find_map(|view| view.address.as_ref());
+        address.iter().for_each(|address| {
+            notices.advice(format!("{group}: {address} has always answered 404 with this release"))
+        });
+    }
     notices.of_work(seen);
     status.caveats().for_each(|text| notices.advice(text));
     notices.0.sort_by_key(|notice| notice.level);
@@ -80,7 +90,13 @@ impl Notices {
     }
 
     fn of_settings(&mut self, group: &GroupView) {
-        let (name, restart) = (&group.name, groups::restart(group).to_text(&Reader::default()));
+        let (name, restart) = (
+            &group.name,
+            Vec::from_iter(
+                groups::restart(group).iter().map(|fix| fix.to_text(&Reader::default())),
+            )
+            .join("; "),
+        );
         if let Some(site) = groups::old_site(group, "with the limits of nginx's defaults")
             .filter(|_| group.settings.kind != Some(GroupKind::Php))
         {

@@ -120,10 +120,9 @@ pub fn refused_groups(seen: &Observations) -> Vec<Finding> {
 /// Names lines of variables that a service does not get, or that keep it from starting.
 pub fn variables(seen: &Observations) -> Vec<Finding> {
     let finding = |(node, group, problem): (&String, &GroupName, &VariablesProblem)| {
-        let restart = seen
-            .status
-            .group(group)
-            .map(|group| super::groups::restart(group).hint("correct that; then"));
+        let restart = seen.status.group(group).into_iter().flat_map(super::groups::restart);
+        let restart =
+            [Fix::manual("correct that, and restart the service")].into_iter().chain(restart);
         FindingKind::Variables
             .of_server(node, &problem.text)
             .in_group(group.as_str())

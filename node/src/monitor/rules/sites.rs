@@ -3,7 +3,7 @@
 use baton_protocol::monitor::problems::UsualStatus;
 
 use super::Observations;
-use baton_api::finding::{Finding, FindingKind};
+use baton_api::finding::{Finding, FindingKind, Severity};
 use baton_api::fix::Fix;
 use baton_api::view::{GroupView, SiteRecord, SiteView};
 
@@ -37,6 +37,11 @@ pub fn of_group(group: &GroupView, record: &SiteRecord) -> Vec<Finding> {
         };
         let finding =
             FindingKind::Site.of_group(&group.name, format!("on {}, {problem}", view.balancer));
+        // A missing style sheet must not hide a later outage from notifications.
+        let finding = match view.problem.is_none() && refusal.is_none() {
+            true => Finding { severity: Severity::Warning, ..finding.about("files") },
+            false => finding,
+        };
         Some(finding.on(&view.balancer).fix(Fix::logs(&group.name).hint(hint)))
     };
     record.views.iter().filter_map(finding).collect()

@@ -1,11 +1,10 @@
 //! Tables of servers, past rollouts and the audit log.
 
-use baton_protocol::fleet::rollout::is_approval;
 use maud::{Markup, html};
 
 use super::group::tone;
 use super::parts::{approval_badge, badge, commit, group_link, table, time, with_commands};
-use baton_api::view::{Overview, PastRollout, RolloutState, ServerView, ServiceView, span};
+use baton_api::view::{Overview, PastRollout, ServerView, ServiceView, span};
 
 /// Lists the services of all servers, or those of one group.
 pub(super) fn servers(overview: &Overview, only: Option<&str>) -> Markup {
@@ -73,7 +72,7 @@ pub(super) fn history(overview: &Overview, only: Option<&str>) -> Markup {
 fn result(rollout: &PastRollout) -> Markup {
     let reason = rollout.reason.as_deref().unwrap_or_default();
     // The sentence that asks for an approval stands beside the buttons, and only there.
-    if rollout.phase == Some(RolloutState::Paused) && is_approval(reason) {
+    if rollout.awaits_approval {
         return approval_badge();
     }
     html! {

@@ -72,7 +72,7 @@ fn an_approval_is_asked_for_once_and_looks_like_no_outage() {
     let mut overview = canary(json!({"phase": "paused", "awaits_approval": true, "reason": ASKS}));
     let past = json!({
         "id": "r2", "group": "web", "version": "v2", "phase": "paused", "reason": ASKS, "over": false, "person": "ann",
-        "created_at": 0,
+        "created_at": 0, "awaits_approval": true,
     });
     overview.history.push(serde_json::from_value(past).unwrap());
     let html = shown("/groups/web", &overview);
@@ -93,6 +93,7 @@ fn a_promotion_during_the_watch_is_named_so() {
 #[test]
 fn only_a_mesh_that_is_seen_to_be_well_is_green() {
     let mut overview = canary(json!({}));
+    overview.status.groups[0].version = Some("v1".to_owned());
     assert_has(&shown("/", &overview), &["verdict partly"]);
     let answer = baton_api::view::SiteView { status: Some(200), ..Default::default() };
     overview.status.sites.entry("web".to_owned()).or_default().views.push(answer);

@@ -3,8 +3,7 @@
 use core::time::Duration;
 
 use crate::agent::report::{CrashReport, Failing};
-use crate::agent::service::{Process, REFUSED, ServiceEvent};
-use crate::agent::shutdown;
+use crate::agent::service::{ProbeFailure, Process, ServiceEvent};
 use crate::limits::REASON_BYTES_MAX;
 use crate::mutant::{self, Mutant};
 use crate::text;
@@ -43,11 +42,10 @@ impl Ailment {
             {
                 return;
             }
-            (ServiceEvent::Probed(Err(why)), _)
-                if why.ends_with(REFUSED) || why == shutdown::REASON =>
-            {
-                Self::Closed
-            }
+            (
+                ServiceEvent::Probed(Err(ProbeFailure::Closed(_) | ProbeFailure::ShuttingDown)),
+                _,
+            ) => Self::Closed,
             (ServiceEvent::Probed(Err(_)), Self::Well) => {
                 Self::Leaves { at: now.after(WORD_WITHIN) }
             }

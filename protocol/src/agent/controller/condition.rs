@@ -1,8 +1,9 @@
 //! Status of the service, as the node reports it to the leader.
 
-use crate::agent::report::{Condition, PROBING, STARTING, SWITCHING, ServiceReport};
+use crate::agent::report::{Condition, ServiceReport};
 use crate::agent::service::Process;
 use crate::fleet::group::Standing;
+use crate::released_text::{PROBING, STARTING, SWITCHING};
 use crate::time::Instant;
 
 use super::ServiceController;

@@ -6,11 +6,11 @@
 use core::time::Duration;
 
 use crate::agent::balancer::{AgentLink, Traffic};
-use crate::agent::report::WAITS_FOR_CONNECTIONS;
 use crate::agent::service::Connections;
 use crate::baton_toml::service::{DRAIN_TIMEOUT, OnTimeout, ServiceSpec};
 use crate::behind::{HEALTH_PATH, LEAVES_WITHIN};
 use crate::mutant::{self, Mutant};
+use crate::released_text::WAITS_FOR_CONNECTIONS;
 use crate::time::Instant;
 
 use super::instance::Instance;

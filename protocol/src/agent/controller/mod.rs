@@ -46,8 +46,8 @@ use crate::agent::balancer::TrafficUpdate;
 use crate::agent::journal::Journal;
 use crate::agent::releases::ReleaseManager;
 use crate::agent::report::{CrashReport, FilesReport, NOTES_MAX};
+use crate::agent::service::ProbeFailure;
 use crate::agent::service::{Process, ServiceEvent};
-use crate::agent::shutdown;
 use crate::baton_toml::service::ServiceSpec;
 use crate::failpoint::{self, Failpoint};
 use crate::fleet::command::Command;
@@ -234,8 +234,9 @@ impl ServiceController {
     /// Handles an event of the runtime.
     pub fn observe(&mut self, at: Context<'_>, slot: Slot, event: &ServiceEvent) {
         self.suspect(at);
-        self.is_shutting_down |= matches!(event, ServiceEvent::Probed(Err(why)) if why == shutdown::REASON)
-            && !mutant::active(Mutant::ShutdownBlamed);
+        self.is_shutting_down |=
+            matches!(event, ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown)))
+                && !mutant::active(Mutant::ShutdownBlamed);
         match (&mut self.state, event) {
             (_, ServiceEvent::AssetsShared(release, result)) => {
                 self.assets_shared(at.now, *release, result)

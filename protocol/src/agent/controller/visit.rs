@@ -15,7 +15,6 @@ use super::output::ServiceAction;
 use super::state::ServiceState;
 use super::{Context, ServiceController};
 use crate::agent::releases::ReleaseManager;
-use crate::agent::report::FAILING_VISIT;
 use crate::agent::service::ServiceEvent;
 use crate::agent::visit::verdict::{Comparison, Verdict};
 use crate::agent::visit::{
@@ -26,6 +25,7 @@ use crate::fleet::group::Standing;
 use crate::id::{PermitId, RolloutId, Round};
 use crate::limits::REASON_BYTES_MAX;
 use crate::mutant::{self, Mutant};
+use crate::released_text::FAILING_VISIT;
 use crate::slot::Slot;
 use crate::text;
 use crate::time::Instant;
@@ -123,7 +123,7 @@ impl Visitor {
             }
             ServiceEvent::ListensLocally(address) => self.local_address = Some(*address),
             ServiceEvent::Probed(Ok(())) => {
-                return self.unreached.clone().map(|why| ServiceEvent::Probed(Err(why)));
+                return self.unreached.clone().map(|why| ServiceEvent::Probed(Err(why.into())));
             }
             _ => {}
         }

@@ -271,7 +271,7 @@ impl Holder {
     }
 
     pub(super) fn probe_failed(&mut self) {
-        let failure = ServiceEvent::Probed(Err("no answer in 2s".to_owned()));
+        let failure = ServiceEvent::Probed(Err("no answer in 2s".to_owned().into()));
         self.take(Input::Service(Slot::First.of(&web()), failure));
     }
 
@@ -325,7 +325,8 @@ impl Holder {
         self.confirmed(1);
         let release = Self::new_release();
         self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
-        let refused = Err("connection refused".to_owned());
+        let refused =
+            Err(crate::agent::service::ProbeFailure::Closed("connection refused".to_owned()));
         self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(refused)));
     }
 

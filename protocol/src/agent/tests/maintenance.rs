@@ -158,7 +158,7 @@ fn a_service_that_restarts_during_the_work_gets_no_requests() {
 #[test]
 fn the_permit_closes_once_the_services_are_proven_ready() {
     let mut holder = out();
-    let refused = Err("connection refused".to_owned());
+    let refused = Err(crate::agent::service::ProbeFailure::Closed("connection refused".to_owned()));
     holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(refused)));
     let phase = holder.maintenance.clone().unwrap().phase;
     holder.permitted(phase, WorkState::Succeeded);
@@ -219,7 +219,7 @@ fn a_service_that_was_dead_before_the_work_is_left_so_after_a_minute() {
 #[test]
 fn a_returned_server_is_left_unready_after_a_minute() {
     let mut holder = out();
-    let refused = Err("connection refused".to_owned());
+    let refused = Err(crate::agent::service::ProbeFailure::Closed("connection refused".to_owned()));
     holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(refused)));
     let phase = holder.maintenance.clone().unwrap().phase;
     holder.permitted(phase, WorkState::Returned);

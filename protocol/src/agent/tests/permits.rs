@@ -283,7 +283,7 @@ fn a_holder_says_that_it_goes_on_only_where_its_service_is_out_of_action() {
     assert_eq!(holder.condition(), Some(Condition::Unseen));
     holder.take(Input::Service(
         Slot::First.of(&web()),
-        ServiceEvent::Probed(Err("status 503".to_owned())),
+        ServiceEvent::Probed(Err("status 503".to_owned().into())),
     ));
     assert!(matches!(holder.condition(), Some(Condition::Moving { .. })));
 }
@@ -346,7 +346,7 @@ fn a_service_that_nobody_has_looked_at_yet_is_not_called_unready() {
     assert_eq!(holder.condition(), Some(Condition::Unseen));
     holder.take(Input::Service(
         Slot::First.of(&web()),
-        ServiceEvent::Probed(Err("status 503".to_owned())),
+        ServiceEvent::Probed(Err("status 503".to_owned().into())),
     ));
     let reason = "status 503".to_owned();
     assert_eq!(holder.condition(), Some(Condition::Unready { reason }));

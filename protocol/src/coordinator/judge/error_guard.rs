@@ -12,6 +12,7 @@ use crate::coordinator::errors::statistics::Certainty;
 use crate::coordinator::errors::usual::usual;
 use crate::fleet::command::Verdict;
 use crate::fleet::findings::{ErrorRecord, GuardResult};
+use crate::fleet::rollout::HoldReason;
 use crate::level::Level;
 use crate::mutant::{self, Mutant};
 use crate::time::Instant;
@@ -171,7 +172,7 @@ impl RolloutEvaluation<'_> {
         let reason = format!(
             "{finding}. To go back: baton rollback -g {name}. If the release is not the cause: baton rollout resume -g {name}"
         );
-        Some(Verdict::Pause { reason })
+        Some(HoldReason::Other.pause(reason))
     }
 
     /// Says why the rollout waits for more requests, if it does.

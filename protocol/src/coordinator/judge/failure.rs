@@ -8,6 +8,7 @@ use crate::fleet::command::Verdict;
 use crate::fleet::group::Standing;
 use crate::fleet::health::log_of;
 use crate::fleet::policy::OnFailure;
+use crate::fleet::rollout::HoldReason;
 use crate::id::{LogIndex, NodeId, ReleaseId};
 use crate::text;
 
@@ -65,9 +66,8 @@ impl RolloutEvaluation<'_> {
                 false => format!(". To go back: baton rollback -g {name}"),
             })
             .unwrap_or_default();
-        Verdict::Pause {
-            reason: format!("{reason}\nTo try again: baton rollout resume -g {name}{back}"),
-        }
+        HoldReason::Other
+            .pause(format!("{reason}\nTo try again: baton rollout resume -g {name}{back}"))
     }
 
     /// Returns the servers that had proved ready on a new release and fail their probe now, each with the time since.

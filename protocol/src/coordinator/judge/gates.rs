@@ -5,10 +5,11 @@ use core::time::Duration;
 use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
 use crate::agent::gates::{GateReading, GateResult};
 use crate::fleet::command::Verdict;
-use crate::fleet::rollout::AWAITS_APPROVAL;
+use crate::fleet::rollout::HoldReason;
 use crate::id::{GateName, NodeName, Round};
 use crate::limits::GATE_TIMEOUT_MAX;
 use crate::mutant::{self, Mutant};
+use crate::released_text::AWAITS_APPROVAL;
 use crate::text;
 
 /// Time from the end of the soak in which each gate must have a result. Until then, failed queries are repeated.
@@ -36,8 +37,8 @@ impl<'a> RolloutEvaluation<'a> {
         let finding = text::shorten(finding, WORDS_BYTES_MAX);
         let reason = format!("the gate {gate} failed, as {server} has measured: {finding}");
         Some(match self.turn_back(reason) {
-            Verdict::Pause { reason } => {
-                Verdict::Pause { reason: format!("{reason}\n{}", self.choices()) }
+            Verdict::Pause { reason, hold } => {
+                Verdict::Pause { reason: format!("{reason}\n{}", self.choices()), hold }
             }
             verdict => verdict,
         })
@@ -68,7 +69,7 @@ impl<'a> RolloutEvaluation<'a> {
                 false => format!("stage {}", self.rollout.stage + 1),
             };
             let reason = format!("{subject}{AWAITS_APPROVAL} {}", self.choices());
-            return Some(Verdict::Pause { reason });
+            return Some(HoldReason::Approval.pause(reason));
         }
         Some(passed)
     }
@@ -80,7 +81,7 @@ impl<'a> RolloutEvaluation<'a> {
             self.name,
             self.choices()
         );
-        Verdict::Pause { reason }
+        HoldReason::Other.pause(reason)
     }
 
     /// Returns the answer about a gate, by results of measurements that began after the round `since`.

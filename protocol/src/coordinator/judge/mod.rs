@@ -42,7 +42,7 @@ use crate::fleet::group::{Group, Standing};
 use crate::fleet::health::log_of;
 use crate::fleet::permit::{Permit, PermitKind};
 use crate::fleet::policy::Strategy;
-use crate::fleet::rollout::{Rollout, RolloutPhase, is_approval};
+use crate::fleet::rollout::{HoldReason, Rollout, RolloutPhase};
 use crate::id::{GroupName, NodeId, ReleaseId};
 use crate::level::Level;
 use crate::limits::REASON_BYTES_MAX;
@@ -51,9 +51,7 @@ use crate::time::Instant;
 use budget::DisruptionBudget;
 use progress::Mark;
 pub use progress::RolloutProgress;
-pub use shared_failure::SHARED_FAILURE;
 use starts::Start;
-pub use visit::SHARED_PAGE;
 
 /// Maximum bytes of a service's own output in a reason, which also contains other text.
 const WORDS_BYTES_MAX: usize = REASON_BYTES_MAX - 500;
@@ -78,6 +76,16 @@ pub struct RolloutEvaluation<'a> {
 impl<'a> RolloutEvaluation<'a> {
     /// Returns the decision that is due now, if any.
     pub fn judge(self, progress: &mut RolloutProgress) -> Option<Decision> {
+        let mut decision = self.decide(progress)?;
+        if let Some(Verdict::Block { hold, .. } | Verdict::Pause { hold, .. }) =
+            &mut decision.verdict
+        {
+            hold.take_if(|_| self.fleet.level() < Level::SIXTH);
+        }
+        Some(decision)
+    }
+
+    fn decide(self, progress: &mut RolloutProgress) -> Option<Decision> {
         progress.start(self.now, self.rollout);
         progress.pace.follow(self.now, &self.permits().map(|permit| permit.id).collect());
         if !self.rollout.may_start() {
@@ -122,7 +130,7 @@ impl<'a> RolloutEvaluation<'a> {
             });
         Findings {
             errors: progress.guard.record,
-            has_failed: matches!(verdict, Some(Verdict::Pause { reason }) if !is_approval(reason))
+            has_failed: matches!(verdict, Some(Verdict::Pause { hold, .. }) if *hold != Some(HoldReason::Approval))
                 || self.shares_page(),
             left_behind: behind.unwrap_or_default(),
             switches_files: verdict == Some(&Verdict::Done)
@@ -469,7 +477,7 @@ impl<'a> RolloutEvaluation<'a> {
         match &self.rollout.phase {
             RolloutPhase::Blocked { reason: said, .. } if *said == reason => None,
             _ if progress.may_tell(self.now, self.is_blocked()) => {
-                Some(self.verdict(Verdict::Block { reason }))
+                Some(self.verdict(HoldReason::Other.block(reason)))
             }
             _ => None,
         }

@@ -3,12 +3,10 @@
 use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
 use crate::agent::controller::ailment::WORD_WITHIN;
 use crate::fleet::command::{Decision, Verdict};
-use crate::fleet::rollout::RolloutPhase;
+use crate::fleet::rollout::HoldReason;
 use crate::id::{NodeId, ReleaseId};
+use crate::released_text::SHARED_FAILURE;
 use crate::text;
-
-/// Beginning of the reason for which a rollout is blocked.
-pub const SHARED_FAILURE: &str = "most servers fail their probe";
 
 impl RolloutEvaluation<'_> {
     /// Whether the rollout has stopped for a shared failure, or must stop now because its release does not end that.
@@ -36,11 +34,11 @@ impl RolloutEvaluation<'_> {
             "{SHARED_FAILURE}, so something that they depend on seems to be down. The rollout goes on when that is back. A correction can be deployed meanwhile{}",
             failure.unwrap_or_default()
         );
-        Some(self.verdict(Verdict::Block { reason }))
+        Some(self.verdict(HoldReason::SharedFailure.block(reason)))
     }
 
     fn says_so(self) -> bool {
-        matches!(&self.rollout.phase, RolloutPhase::Blocked { reason, .. } if reason.starts_with(SHARED_FAILURE))
+        self.rollout.hold() == Some(HoldReason::SharedFailure)
     }
 
     fn reported_failure(&self) -> Option<(NodeId, &str)> {

@@ -2,14 +2,12 @@
 
 use super::RolloutEvaluation;
 use crate::fleet::command::Verdict;
-use crate::fleet::rollout::RolloutPhase;
+use crate::fleet::rollout::HoldReason;
 use crate::id::NodeId;
 use crate::level::Level;
 use crate::limits::PAGE_BYTES_MAX;
+use crate::released_text::SHARED_PAGE;
 use crate::text;
-
-/// Beginning of the reason for which such a rollout is blocked.
-pub const SHARED_PAGE: &str = "a page fails on other servers, too";
 
 impl RolloutEvaluation<'_> {
     /// Whether a page fails on a new instance, and on those with which it is compared.
@@ -19,7 +17,7 @@ impl RolloutEvaluation<'_> {
 
     /// Blocks the rollout while that is so, and unblocks it afterwards.
     pub(super) fn shared_page(self) -> Option<Verdict> {
-        let says_so = matches!(&self.rollout.phase, RolloutPhase::Blocked { reason, .. } if reason.starts_with(SHARED_PAGE));
+        let says_so = self.rollout.hold() == Some(HoldReason::SharedPage);
         let Some(shared) = self.evidence.doubts(self.name)?.shared.as_ref() else {
             return (says_so && self.evidence.has_listened(self.now)).then_some(Verdict::Unblock);
         };
@@ -31,7 +29,7 @@ impl RolloutEvaluation<'_> {
             self.called(shared.witness),
             self.log()
         );
-        (!says_so).then_some(Verdict::Block { reason })
+        (!says_so).then_some(HoldReason::SharedPage.block(reason))
     }
 
     /// Names a server with the release whose service is ready, and to which a balancer cannot connect.

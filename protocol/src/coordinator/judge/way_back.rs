@@ -7,24 +7,19 @@ use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
 use crate::agent::balancer::TrafficUpdate;
 use crate::agent::report::Condition;
 use crate::fleet::command::{Decision, Verdict};
-use crate::fleet::rollout::RolloutPhase;
+use crate::fleet::rollout::HoldReason;
 use crate::id::{NodeId, ReleaseId};
 use crate::level::Level;
+use crate::released_text::INCOMPLETE;
 use crate::text;
 
 /// Silence after which a rollback ends without a server. A restart of its daemon takes less.
 const GONE_AFTER: Duration = Duration::from_secs(10);
 
-/// Beginning of the reason why a rollback has paused at a server.
-const INCOMPLETE: &str = "rollback incomplete";
-
 impl RolloutEvaluation<'_> {
     /// Continues a rollback that has paused at a server, once that server has proved ready after all, as after a power failure.
     pub(super) fn after_recovery(self) -> Option<Decision> {
-        let is_stuck = matches!(
-            &self.rollout.phase,
-            RolloutPhase::Paused { reason, ordered: false, back: Some(_) } if reason.starts_with(INCOMPLETE)
-        );
+        let is_stuck = self.rollout.hold() == Some(HoldReason::IncompleteRollback);
         let fails = |node| {
             let service = self.service(node);
             service.is_some_and(|it| {
@@ -51,7 +46,7 @@ impl RolloutEvaluation<'_> {
                 self.called(node),
                 self.name
             );
-            return Some(self.verdict(Verdict::Pause { reason }));
+            return Some(self.verdict(HoldReason::IncompleteRollback.pause(reason)));
         }
         let behind = self.awaited(target);
         let found = self.found(&behind, target);

@@ -116,9 +116,9 @@ fn commands_and_the_state_keep_their_form() {
     mesh.ok(1, Command::Quarantine { group: group.clone(), node, on, person: person.clone() });
     for verdict in [
         Verdict::Advance,
-        Verdict::Block { reason: "no".into() },
+        Verdict::Block { hold: None, reason: "no".into() },
         Verdict::Unblock,
-        Verdict::Pause { reason: "no".into() },
+        Verdict::Pause { hold: None, reason: "no".into() },
         Verdict::Rollback { reason: "no".into() },
     ] {
         let decision = Decision { verdict: Some(verdict), ..mesh.decision() };

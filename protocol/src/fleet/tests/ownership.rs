@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::fleet::ownership::KeyRefusal;
-use crate::fleet::rollout::{AWAITS_APPROVAL, Rollout};
+use crate::fleet::rollout::Rollout;
+use crate::released_text::AWAITS_APPROVAL;
 use crate::trust::credential::Permission::{self, Promote, Rollback};
 
 impl Mesh {
@@ -50,7 +51,7 @@ fn deployed_with(permissions: &[Permission]) -> (Mesh, Signer) {
 }
 
 fn approval() -> Verdict {
-    Verdict::Pause { reason: format!("stage 1{AWAITS_APPROVAL}") }
+    Verdict::Pause { hold: None, reason: format!("stage 1{AWAITS_APPROVAL}") }
 }
 
 fn refused(why: &KeyRefusal) -> Result<(), Refusal> {
@@ -81,7 +82,10 @@ fn a_key_passes_no_soak_gate_pause_or_rollback() {
     let id = mesh.rollout;
     let no_approval = refused(&KeyRefusal::AwaitsNoApproval(id, mesh.group.clone()));
     assert_eq!(mesh.steer_by_key(&signer, Order::Promote), no_approval);
-    mesh.judged(Verdict::Pause { reason: format!("the gate failed: it{AWAITS_APPROVAL}") });
+    mesh.judged(Verdict::Pause {
+        hold: None,
+        reason: format!("the gate failed: it{AWAITS_APPROVAL}"),
+    });
     assert_eq!(mesh.steer_by_key(&signer, Order::Promote), no_approval);
     mesh.steer(Order::Pause).unwrap();
     for order in [Order::Promote, Order::Abort, Order::Rollback] {

@@ -41,7 +41,7 @@ fn a_repeated_deployment_overrules_neither_a_person_nor_the_error_guard() {
     let (before, previous, release) = Default::default();
     let errors = Some(ErrorRecord { before, previous, release, result: GuardResult::Failed });
     let findings = Findings { errors, has_failed: true, ..Findings::default() };
-    let verdict = Some(Verdict::Pause { reason: "errors".to_owned() });
+    let verdict = Some(Verdict::Pause { hold: None, reason: "errors".to_owned() });
     mesh.ok(1, Command::Decide(Decision { verdict, findings, ..mesh.decision() }));
     assert!(!mesh.deploy_again().may_start());
     mesh.ok(1, Command::CreateRollout(NewRollout { skips_guard: true, ..mesh.same_deployment() }));
@@ -147,6 +147,8 @@ fn the_forms_of_the_sixth_level_are_pinned() {
         "Credential",
         codec::encode(&test_signer().1.credential().with_permissions(permissions)),
     ));
+    let pause = crate::fleet::rollout::HoldReason::IncompleteRollback.pause("no".to_owned());
+    values.push(("Verdict", codec::encode(&pause)));
     assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::SIXTH));
     crate::golden::holds("sixth.txt", include_str!("../../../golden/sixth.txt"), &values);
 }

@@ -7,12 +7,13 @@ use super::attacks::{
 };
 use crate::codec;
 use crate::consensus::CommittedEntry;
-use crate::fleet::maintenance::{MaintenanceKind, UPGRADE};
+use crate::fleet::maintenance::MaintenanceKind;
 use crate::id::LogIndex;
 use crate::level::Level;
 use crate::machine::Machine as _;
 use crate::node::event::{Input, Operation};
 use crate::node::{Node, NodeConfig, RISES_AFTER};
+use crate::released_text::UPGRADE;
 use crate::replica::{self, Replica};
 use crate::time::{Instant, UnixTime};
 use crate::trust::certificate::MemberRole;

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::coordinator::maintenance::judge;
-use crate::fleet::maintenance::{UPGRADE, WorkState};
+use crate::fleet::maintenance::WorkState;
+use crate::released_text::UPGRADE;
 
 #[test]
 fn maintenance_and_a_rollout_take_turns() {

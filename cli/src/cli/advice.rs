@@ -1,0 +1,118 @@
+//! Fixes in the reasons of rollouts and refusals. Members of all versions store and send these as text, so the parser of the command
+//! line decodes the commands in them.
+
+use std::collections::BTreeSet;
+
+use baton_api::fix::{Fix, Reader};
+use clap::Parser as _;
+
+use super::Cli;
+use super::place::Place;
+use crate::laptop::relay;
+
+/// Words of a command, and commands of a text, that are decoded.
+const WORDS_MAX: usize = 8;
+const COMMANDS_MAX: usize = 8;
+
+/// Returns a text of the mesh with its commands as the person can type them.
+pub fn for_reader(text: &str) -> String {
+    worded(text, relay::reader())
+}
+
+fn worded(text: &str, reader: &Reader) -> String {
+    let (mut result, mut done) = (String::new(), 0);
+    let starts = BTreeSet::from_iter(
+        text.match_indices("baton ").chain(text.match_indices("systemctl start ")),
+    );
+    let starts = starts.into_iter().map(|(at, _)| text.split_at(at));
+    let starts = starts.filter(|(before, _)| {
+        [": ", "(", "`", "run ", "see ", "or "].iter().any(|lead| before.ends_with(lead))
+    });
+    for (before, rest) in starts.take(if reader.user.is_some() { COMMANDS_MAX } else { 0 }) {
+        if let (Some(between), Some((fix, length))) =
+            (before.get(done..), decode(before, rest, reader))
+        {
+            result.extend([between, &fix.parts(reader).1]);
+            done = before.len() + length;
+        }
+    }
+    result + &text[done..]
+}
+
+/// Returns the shortest command with which `text` begins, and its bytes. Further arguments stay as they are.
+fn decode(before: &str, text: &str, reader: &Reader) -> Option<(Fix, usize)> {
+    let line = text
+        .split([',', ';', ')', '`', '\'', '"', '\n'])
+        .next()?
+        .split(". ")
+        .next()?
+        .trim_end_matches('.');
+    let words = Vec::from_iter(line.split(' ').take(WORDS_MAX));
+    if let ["systemctl", _, unit, ..] = words[..] {
+        let server =
+            before.rsplit([' ', ',', ':']).find(|name| reader.servers.contains_key(*name))?;
+        return Some((Fix::start_unit(unit).on(server), words[..3].join(" ").len()));
+    }
+    // This one is worded already.
+    if words.get(1)?.starts_with('-') {
+        return None;
+    }
+    let (words, cli) = (2..=words.len())
+        .find_map(|count| Some((&words[..count], Cli::try_parse_from(&words[..count]).ok()?)))?;
+    let fix = match cli.command.place() {
+        Place::Local(_) => return None,
+        Place::NamedServer(_) => {
+            let sentence = before.rsplit(". ").next()?;
+            let named = sentence
+                .rmatch_indices("on ")
+                .filter_map(|(at, lead)| sentence[at + lead.len()..].split([':', ',']).next());
+            Fix::decoded(words).on(named
+                .into_iter()
+                .find(|name| reader.servers.contains_key(*name))
+                .unwrap_or("SERVER"))
+        }
+        _ => Fix::decoded(words),
+    };
+    Some((fix, words.join(" ").len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use baton_api::fix::Route;
+
+    use super::*;
+
+    #[test]
+    fn stored_advice_gets_the_options_of_its_reader() {
+        let words = |line: &str| line.split(' ').map(str::to_owned).collect();
+        let route = Route { options: words("--mesh s --ssh lb1"), ssh: words("lb1") };
+        let laptop = Reader {
+            options: words("--mesh s"),
+            servers: [("lb1".to_owned(), route)].into(),
+            user: Some(String::new()),
+        };
+        for (stored, typed) in [
+            (
+                "mend it: baton server quarantine n1 -g web",
+                "mend it: baton --mesh s server quarantine n1 -g web",
+            ),
+            (
+                "stop it (baton rollout abort -g web), or see baton status.",
+                "stop it (baton --mesh s rollout abort -g web), or see baton --mesh s status.",
+            ),
+            (
+                "on lb1: baton lb nginx -g web --apply",
+                "on lb1: baton --mesh s --ssh lb1 lb nginx -g web --apply",
+            ),
+            ("run there: baton config reload", "run there: baton --ssh SERVER config reload"),
+            (
+                "lb1 is stopped: systemctl start a.service",
+                "lb1 is stopped: ssh -t lb1 sudo systemctl start a.service",
+            ),
+            ("note: baton decides soon", "note: baton decides soon"),
+        ] {
+            assert_eq!([worded(stored, &laptop), worded(typed, &laptop)], [typed; 2]);
+            assert_eq!(worded(stored, &Reader::default()), stored);
+        }
+    }
+}
