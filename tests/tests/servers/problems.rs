@@ -94,7 +94,7 @@ impl Shop {
 
     fn await_well(&self) {
         within(150, "all is well", || {
-            typed(&self.lab, "sleep 2; baton status", 0).starts_with("All is well (")
+            typed(&self.lab, "sleep 2; baton status", 0).contains("All is well (")
         });
     }
 
@@ -180,6 +180,9 @@ fn failing_build(shop: &Shop, words: &str) {
 
 fn replaced_follower(shop: &Shop, words: &str) {
     shop.lab["web2"].cut_power();
+    shop.lab["web1"].wait_for(
+        "baton status | grep '3, 2 connected' && baton status | grep 'no answer from web2'",
+    );
     typed(&shop.lab, "baton server replace web2 dev@web3 --yes", 0);
     shop.follow_advice("lb1", words);
     shop.lab["web1"].wait_for("curl -s localhost:8000 | grep web1 && baton rollout show --wait");
