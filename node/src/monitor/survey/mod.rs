@@ -33,6 +33,8 @@ pub(super) struct Survey {
     tracker: Tracker<Finding>,
     /// Latest events. Each node adds those that it lacks to its own.
     news: Vec<Event>,
+    /// Whether this goes back to a survey of a leader.
+    is_established: bool,
 }
 
 impl Survey {
@@ -57,6 +59,12 @@ impl Survey {
         let mut kept = Self { health: MeshHealth::default(), ..self.clone() };
         kept.sites.values_mut().for_each(|site| site.views.clear());
         serde_json::to_vec(&kept).unwrap_or_default()
+    }
+
+    /// Returns the events that an `earlier` survey did not have. To a new node, what happened before its time is no news.
+    fn news_since(&self, earlier: &Self) -> Vec<Event> {
+        let is_new = |event: &&Event| earlier.is_established && !earlier.news.contains(event);
+        self.news.iter().filter(is_new).cloned().collect()
     }
 
     fn beside(&self, status: Status) -> Observations {

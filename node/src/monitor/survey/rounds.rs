@@ -77,9 +77,8 @@ pub(in crate::monitor) async fn run(monitor: Monitor) {
             },
             None => continue,
         };
-        let unknown = Vec::from_iter(
-            survey.news.iter().filter(|event| !monitor.events.has(&event.key)).cloned(),
-        );
+        let mut unknown = survey.news_since(&monitor.board.survey.borrow());
+        unknown.retain(|event| !monitor.events.has(&event.key));
         let durable = survey.durable();
         monitor.board.survey.send_replace(survey);
         if !unknown.is_empty() {
@@ -106,6 +105,7 @@ impl Rounds {
     /// Renews the facts that are due. Only a node that `leads` knows enough to announce a change.
     async fn renew(&mut self, monitor: &Monitor, leads: bool) -> Option<Survey> {
         let mut survey = monitor.board.survey.borrow().clone();
+        survey.is_established |= leads;
         let before = status(monitor).await?;
         let has_changed = self.visits.follow(&before);
         let every = if self.has_problems { ROUND_EVERY / 2 } else { CHECK_EVERY };
