@@ -8,7 +8,10 @@ use baton_api::fix::Fix;
 use baton_api::http_client;
 use baton_api::view::{SiteView, Status};
 use baton_protocol::agent::reach::is_private;
+use baton_protocol::agent::visit::Answer;
+use baton_protocol::baton_toml::question::HttpQuestion;
 use baton_protocol::id::GroupName;
+use baton_service::visit::Visitor;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use url::Url;
@@ -21,6 +24,11 @@ const REDIRECTS_MAX: usize = 10;
 
 /// Words of rustls for a certificate that no machine would accept.
 const REFUSED_BY_ALL: [&str; 2] = ["certificate expired", "not valid for name"];
+
+const LOOP: &str = "is a loop of redirects";
+const FOR_LOOP: &str = "if a CDN is before the balancer, let it connect by HTTPS. At Cloudflare, that is the mode \"Full (strict)\"";
+const FOR_ERROR: &str =
+    "check that the name leads to the balancer, and that a CDN or proxy before it can connect";
 
 /// Result of the request.
 pub enum Outcome {
@@ -114,7 +122,13 @@ pub async fn ask(group: &str, page: &Url) -> Outcome {
                                     "check that the name leads to the balancer, and the certificate of a CDN or proxy before it",
                                 )
                             }
-                            why => unknown(why),
+                            why => match ask_unverified(&url).await {
+                                Some(Answer::Loop) => broken(LOOP, FOR_LOOP),
+                                Some(Answer::Status(status @ 500..)) => {
+                                    broken(&format!("answers {status}"), FOR_ERROR)
+                                }
+                                _ => unknown(why),
+                            },
                         }
                     }
                     Ok(Ok(_)) => broken(
@@ -132,10 +146,7 @@ pub async fn ask(group: &str, page: &Url) -> Outcome {
         };
         let (status, headers) = (answer.status(), answer.headers());
         if status.is_server_error() {
-            return broken(
-                &format!("answers {}", status.as_u16()),
-                "check that the name leads to the balancer, and that a CDN or proxy before it can connect",
-            );
+            return broken(&format!("answers {}", status.as_u16()), FOR_ERROR);
         }
         let next = headers
             .get("location")
@@ -149,8 +160,14 @@ pub async fn ask(group: &str, page: &Url) -> Outcome {
             None => return Outcome::Answered,
         }
     }
-    broken(
-        "is a loop of redirects",
-        "if a CDN is before the balancer, let it connect by HTTPS. At Cloudflare, that is the mode \"Full (strict)\"",
-    )
+    broken(LOOP, FOR_LOOP)
+}
+
+/// Asks for a page whose certificate this machine does not trust. The request has no secret, and a good answer proves nothing.
+async fn ask_unverified(page: &Url) -> Option<Answer> {
+    let authority = format!("{}:{}", page.host_str()?, page.port_or_known_default()?);
+    let headers = [("host".to_owned(), page.authority().to_owned())].into();
+    let question = HttpQuestion { headers, has_tls: true, ..HttpQuestion::default() };
+    let visitor = Visitor { authority, question, user: None, within: ANSWERED_WITHIN };
+    Some(visitor.visit(&[page.path().to_owned()]).await.into_iter().next()?.answer)
 }

@@ -19,7 +19,9 @@ struct Known {
     node: NodeId,
     follower: LostFollower,
     is_lost: bool,
-    /// Version of the group while the server was a member.
+    /// Whether the group has been seen without a rollout since the loss.
+    has_settled: bool,
+    /// Version of the group until then.
     version: Option<String>,
 }
 
@@ -40,11 +42,16 @@ impl Followers {
         let Some(members) = members.await else { return };
         self.0.retain(|name, known| {
             let Some(group) = status.group(name) else { return false };
-            known.is_lost = members.get(&known.follower.server) != Some(&known.node);
-            if known.is_lost {
+            // The last rollout of the follower may end after its loss.
+            if known.has_settled {
                 return known.version == group.version;
             }
             known.version.clone_from(&group.version);
+            known.is_lost = members.get(&known.follower.server) != Some(&known.node);
+            if known.is_lost {
+                known.has_settled = group.last_rollout.as_ref().is_none_or(|rollout| rollout.over);
+                return true;
+            }
             let own = health.nodes.iter().find(|server| server.node == known.follower.server);
             own.is_none_or(|server| server.stopped_followers.contains(name))
         });
@@ -64,7 +71,13 @@ impl Followers {
                 let follower = LostFollower { server: server.node.clone(), state, successor: None };
                 self.0.insert(
                     follower.state.group.clone(),
-                    Known { node, follower, is_lost: false, version: group.version.clone() },
+                    Known {
+                        node,
+                        follower,
+                        is_lost: false,
+                        has_settled: false,
+                        version: group.version.clone(),
+                    },
                 );
             }
         }
