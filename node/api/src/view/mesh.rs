@@ -1,40 +1,26 @@
-//! The mesh, its members and its groups.
+//! The mesh and its members.
 
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use baton_protocol::agent::report::Condition;
-use baton_protocol::artifact::origin::Origin;
-use baton_protocol::coordinator::users::Trouble;
 use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::freeze::FreezeWindow;
-use baton_protocol::fleet::group::{Group, Standing};
-use baton_protocol::fleet::health::AlarmKind;
-use baton_protocol::fleet::policy::{OnFailure, Policy, Strategy};
+use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::roster::Member;
-use baton_protocol::id::{GateName, GroupName, NodeId};
+use baton_protocol::id::{GroupName, NodeId};
 use baton_protocol::node::Node;
-use baton_protocol::time::{Instant, UnixTime};
+use baton_protocol::time::Instant;
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::front::FrontView;
-use super::job::jobs_of;
+use super::group::{GroupView, groups, is_quarantined};
 use super::level::{LevelView, level};
 use super::maintenance::{MaintenanceView, maintenance};
 use super::notice::Notice;
-use super::obstacle::{Obstacle, obstacles};
-use super::overview::{ServiceState, service_state};
-use super::rollout::{RolloutState, RolloutView, phase_and_reason, rollout_summary};
 use super::site::SiteRecord;
 use super::spread::{SpreadingRelease, spreading};
-use super::traffic::{self, VersionTraffic};
 use crate::finding::Finding;
 use crate::health::{FollowerState, LostFollower};
-use crate::settings::SettingsView;
-use crate::wall_clock::since_1970;
 
 /// The mesh, as one node sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -185,202 +171,6 @@ pub struct NodeView {
     pub maintenance: Option<String>,
 }
 
-/// A group.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct GroupView {
-    /// Name of the group.
-    pub name: String,
-    /// Service whose releases the group runs.
-    pub service: Option<String>,
-    /// Version of the last completed rollout.
-    pub version: Option<String>,
-    /// Number of members that run each other version, as during a rollout or after an aborted one.
-    #[serde(default)]
-    pub other_versions: BTreeMap<String, usize>,
-    /// Commit from which that version was made, if known.
-    #[serde(default)]
-    pub origin: Option<Origin>,
-    /// Reason why the release of that version could not be deployed anew: its key was revoked.
-    #[serde(default)]
-    pub untrusted: Option<String>,
-    /// Members that count for the cap.
-    pub counted: usize,
-    /// Members that count and are proven to serve; known to the leader alone.
-    #[serde(default)]
-    pub serving: Option<usize>,
-    /// Further members that get users while their proof is renewed, as after a reload of their daemon; known to the leader alone.
-    #[serde(default)]
-    pub settling: usize,
-    /// Members that count and are not proven to serve, each with the reason; known to the leader alone.
-    #[serde(default)]
-    pub unavailable: BTreeMap<String, String>,
-    /// State of each member that is not proven to serve; known to the leader alone.
-    #[serde(default)]
-    pub states: BTreeMap<String, ServiceState>,
-    /// Obstacle of each new member that does not serve; known to the leader alone.
-    #[serde(default)]
-    pub obstacles: BTreeMap<String, Obstacle>,
-    /// Number of all members.
-    pub members: usize,
-    /// Members that a person has quarantined.
-    #[serde(default)]
-    pub quarantined: Vec<String>,
-    /// Members that have left the count, because they are silent and get no users.
-    #[serde(default)]
-    pub absent: Vec<String>,
-    /// Configured cap.
-    pub max_unavailable: String,
-    /// Other rules for rollouts; `None` if an older version of baton has answered.
-    #[serde(default)]
-    pub policy: Option<PolicyView>,
-    /// Members that may be down at once.
-    pub limit: Option<u32>,
-    /// Reason if no member may be down.
-    pub obstacle: Option<String>,
-    /// Number of members with a permit.
-    pub permits: usize,
-    /// Phase of the last rollout.
-    pub rollout: Option<RolloutState>,
-    /// Last rollout, without the state of each member.
-    pub last_rollout: Option<RolloutView>,
-    /// Nodes that read a balancer in front of the group.
-    pub watchers: Vec<String>,
-    /// State of these balancers, and their certificates.
-    #[serde(default)]
-    pub front: FrontView,
-    /// Members that have changed settings since their service was started, with the names of these.
-    #[serde(default)]
-    pub outdated: Vec<String>,
-    /// Settings that the mesh has for the group.
-    #[serde(default)]
-    pub settings: SettingsView,
-    /// Members whose `node.toml` overrides settings of the group, with the names of these; known to the leader alone.
-    #[serde(default)]
-    pub overrides: BTreeMap<String, Vec<String>>,
-    /// Members that get no secrets, because no order or token has named the group for them.
-    #[serde(default)]
-    pub unadmitted: Vec<String>,
-    /// Members whose service a person has stopped, each with the command that starts it; known to the leader alone.
-    #[serde(default)]
-    pub switched_off: Vec<String>,
-    /// The same sentences, by the names of the members.
-    #[serde(default)]
-    pub stopped: BTreeMap<String, String>,
-    /// Members on which a worker does not run, each with the reason; known to the leader alone.
-    #[serde(default)]
-    pub failed_workers: Vec<String>,
-    /// The same reasons, by the names of the members.
-    #[serde(default)]
-    pub worker_failures: BTreeMap<String, String>,
-    /// Members that fail to fetch the release of the rollout under way, each with the error; known to the leader alone.
-    #[serde(default)]
-    pub failed_transfers: Vec<String>,
-    /// Problems of scheduled jobs, each with the command that helps.
-    #[serde(default)]
-    pub job_problems: Vec<String>,
-    /// Trouble that the users have, each with the command that helps.
-    #[serde(default)]
-    pub alarms: BTreeMap<AlarmKind, String>,
-    /// Traffic of each version in the last minute; known to the leader alone.
-    #[serde(default)]
-    pub traffic: Vec<VersionTraffic>,
-    /// Reason why baton would not notice failed requests.
-    pub blind_spot: Option<String>,
-    /// Servers on which another program has the port of the service, each with the warning; known to the leader alone.
-    #[serde(default)]
-    pub foreign_ports: BTreeMap<String, String>,
-    /// Reason why the users may not be served; known to the leader alone.
-    #[serde(default)]
-    pub trouble: Option<Trouble>,
-    /// Servers on which `baton unadopt` was interrupted; known to the leader alone.
-    #[serde(default)]
-    pub half_given_back: Vec<String>,
-    /// Whether a balancer has an HTTP check of its own; known to the leader alone.
-    #[serde(default)]
-    pub has_http_check: bool,
-    /// Members that get users with another release than the last rollout has ended on; known to the leader alone.
-    #[serde(default)]
-    pub stale: Vec<String>,
-    /// Open permits whose holders were removed from the mesh, each with that server.
-    #[serde(default)]
-    pub orphaned_permits: BTreeMap<String, String>,
-}
-
-/// Rules for rollouts on a group, beside its cap. `baton group set` changes them.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct PolicyView {
-    /// Whether half of the members or more may be down at once.
-    pub allow_half: bool,
-    /// Whether the only member may be down.
-    pub allow_downtime: bool,
-    /// Time for which a service must be ready before it counts as available, in milliseconds.
-    pub min_healthy_ms: u64,
-    /// Whether that time may be zero.
-    pub allow_unproven: bool,
-    /// Way in which a new release reaches the users.
-    pub strategy: Strategy,
-    /// Stages of a rollout, as growing percentages of the members, and for canaries also of the users.
-    pub stages: Vec<u8>,
-    /// Length of the pause after each stage but the last, in milliseconds.
-    pub soak_ms: u64,
-    /// Time for which blue keeps running after a switch to green, in milliseconds.
-    pub keep_ms: u64,
-    /// Gates that a release must pass after each stage but the last.
-    #[serde(default)]
-    pub gates: Vec<GateName>,
-    /// Reaction to a node that fails.
-    pub on_failure: OnFailure,
-    /// Times at which the group takes no new release.
-    pub freeze: Vec<FreezeWindow>,
-    /// Time zone of these times, and of the schedules of jobs.
-    pub time_zone: String,
-    /// Whether the group runs the scheduled jobs of its releases.
-    #[serde(default = "is_on")]
-    pub jobs: bool,
-    /// Whether failed requests stop a rollout and raise an alarm.
-    #[serde(default = "is_on")]
-    pub error_guard: bool,
-    /// Time for which a rollout is watched after its last server, in milliseconds.
-    #[serde(default)]
-    pub watch_ms: u64,
-    /// Silence after which a server that gets no users leaves the count, in milliseconds; 0 for never.
-    #[serde(default)]
-    pub absent_after_ms: u64,
-    /// Regard for the zones of the servers.
-    #[serde(default)]
-    pub zones: baton_protocol::fleet::zones::Zones,
-}
-
-/// Returns the default of a switch that an older daemon does not name.
-fn is_on() -> bool {
-    true
-}
-
-impl From<&Policy> for PolicyView {
-    fn from(policy: &Policy) -> Self {
-        let milliseconds = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        Self {
-            allow_half: policy.max_unavailable.allow_half,
-            allow_downtime: policy.max_unavailable.allow_downtime,
-            min_healthy_ms: milliseconds(policy.min_healthy),
-            allow_unproven: policy.allow_unproven,
-            strategy: policy.strategy,
-            stages: policy.stages.clone(),
-            soak_ms: milliseconds(policy.soak),
-            keep_ms: milliseconds(policy.keep),
-            gates: policy.gates.clone(),
-            on_failure: policy.on_failure,
-            freeze: policy.freeze.clone(),
-            time_zone: policy.time_zone.name.clone(),
-            jobs: !policy.jobs_off,
-            error_guard: !policy.error_guard_off,
-            watch_ms: milliseconds(policy.watch),
-            absent_after_ms: policy.absent_after.time().map_or(0, milliseconds),
-            zones: policy.zones,
-        }
-    }
-}
-
 /// Returns the mesh.
 pub fn status(this: &Node, now: Instant) -> Status {
     let fleet = this.fleet();
@@ -471,170 +261,7 @@ pub fn nodes(this: &Node) -> Vec<NodeView> {
     nodes
 }
 
-fn is_quarantined(group: &Group, node: NodeId) -> bool {
-    group.members.get(&node).is_some_and(|it| it.standing == Standing::Quarantined)
-}
-
 fn groups_with(fleet: &Fleet, condition: impl Fn(&Group) -> bool) -> Vec<String> {
     let groups = fleet.groups().iter().filter(|(_, group)| condition(group));
     groups.map(|(name, _)| name.to_string()).collect()
-}
-
-/// Returns the groups.
-pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
-    let fleet = this.fleet();
-    let evidence = this.coordinator().map(|coordinator| coordinator.evidence());
-    let view = |(group_name, group): (&GroupName, &Group)| {
-        let (limit, counted) = (group.planned_limit(fleet.level()), group.counted().count());
-        let stable = group.stable.and_then(|release| fleet.releases().get(&release));
-        let quarantined = group.members.keys().filter(|node| is_quarantined(group, **node));
-        let outdated = group.members.iter().filter_map(|(node, member)| {
-            let changed = member.outdated.as_ref()?;
-            Some(format!("{} ({changed})", fleet.called(*node)))
-        });
-        let outdated: BTreeSet<_> = outdated.collect(); // by name, as people expect
-        let switched_off = group.members.keys().filter_map(|node| {
-            let service = evidence?.service(now, fleet, group_name, *node)?;
-            let Condition::SwitchedOff { reason } = &service.condition else { return None };
-            Some((fleet.called(*node), format!("{} is {reason}", fleet.called(*node))))
-        });
-        let stopped = BTreeMap::from_iter(switched_off);
-        let failed_workers = group.members.keys().filter_map(|node| {
-            let reason =
-                evidence?.service(now, fleet, group_name, *node)?.worker_failure.as_ref()?;
-            Some((fleet.called(*node), reason.lines().next()?.to_owned()))
-        });
-        let worker_failures = BTreeMap::from_iter(failed_workers);
-        let balanced = evidence.into_iter().flat_map(|evidence| {
-            group.watchers.iter().flat_map(move |watcher| {
-                evidence.balanced(now, fleet, (group_name, group), *watcher)
-            })
-        });
-        let settling = BTreeSet::from_iter(balanced.filter_map(|(id, server, service)| {
-            let is_settling =
-                matches!(service?.0.condition, Condition::Settling | Condition::Unseen);
-            (server.sends && is_settling).then_some(id.node)
-        }));
-        let foreign_ports = group.members.keys().filter_map(|node| {
-            let warning = evidence?.service(now, fleet, group_name, *node)?.foreign_port.clone()?;
-            Some((fleet.called(*node), warning))
-        });
-        let half_given_back = group.members.keys().filter(|node| {
-            evidence
-                .and_then(|it| it.service(now, fleet, group_name, **node))
-                .is_some_and(|it| it.is_half_given_back)
-        });
-        let unavailable = evidence.map(|it| {
-            let out = it
-                .unavailable(now, fleet, group_name, group)
-                .into_iter()
-                .filter(|node| !it.is_in_use(now, fleet, (group_name, group), *node));
-            let reason = |node| it.reason_for_absence(now, fleet, group_name, node);
-            out.map(|node| (fleet.called(node), reason(node))).collect::<BTreeMap<_, _>>()
-        });
-        let mut other_versions = BTreeMap::new();
-        for release in group.members.values().filter_map(|member| member.running) {
-            if Some(release) != group.stable {
-                *other_versions.entry(fleet.version_of(release)).or_default() += 1;
-            }
-        }
-        let failed_transfers = group.members.keys().filter_map(|node| {
-            let (report, release) =
-                (evidence?.fresh(now, fleet, *node)?, group.active()?.target()?);
-            let why =
-                report.troubles.get(&release).filter(|_| !report.staged.contains(&release))?;
-            Some(format!(
-                "{} cannot fetch {}: {why}",
-                fleet.called(*node),
-                fleet.version_of(release)
-            ))
-        });
-        let states = group.members.keys().filter_map(|node| {
-            let state = service_state(this, now, (group_name, group), *node);
-            (evidence.is_some() && state != ServiceState::Serving)
-                .then(|| (fleet.called(*node), state))
-        });
-        let wall = UnixTime(since_1970().as_secs());
-        let jobs = jobs_of(fleet, (group_name, group), wall);
-        let is_counted = evidence.is_none_or(|it| {
-            it.requests(group_name).is_some()
-                || it.blindness(now, fleet, group_name, group).is_some()
-        });
-        let orphaned = fleet.permits_in(group_name).filter(|it| {
-            fleet.removed().contains_key(&it.node)
-                && fleet.disrupted(group_name, group).contains(&it.node)
-        });
-        let overrides = group.members.keys().filter_map(|node| {
-            let names = &evidence?.service(now, fleet, group_name, *node)?.settings.overrides;
-            (!names.is_empty()).then(|| (fleet.called(*node), names.clone()))
-        });
-        let unadmitted = group.members.keys().filter(|node| fleet.is_shut_out(group_name, **node));
-        GroupView {
-            states: states.collect(),
-            obstacles: obstacles(this, now, (group_name, group)),
-            settings: SettingsView::of(fleet, group),
-            overrides: overrides.collect(),
-            unadmitted: unadmitted.map(|node| fleet.called(*node)).collect(),
-            alarms: group
-                .health
-                .alarms
-                .iter()
-                .map(|it| (*it.0, fleet.describe_alarm(group_name, group, it)))
-                .collect(),
-            traffic: traffic::recent(this, now, (group_name, group)),
-            blind_spot: evidence
-                .and_then(|it| it.uncounted(now, fleet, (group_name, group)))
-                .or_else(|| traffic::blind_spot(fleet, group, is_counted).map(str::to_owned))
-                .filter(|_| counted > 0),
-            foreign_ports: foreign_ports.collect(),
-            trouble: evidence.and_then(|it| it.trouble(now, fleet, (group_name, group))),
-            half_given_back: half_given_back.map(|node| fleet.called(*node)).collect(),
-            has_http_check: evidence.is_some_and(|it| it.has_http_check(now, fleet, group_name)),
-            stale: evidence
-                .into_iter()
-                .flat_map(|it| it.stale(now, fleet, (group_name, group)))
-                .map(|node| fleet.called(node))
-                .collect(),
-            orphaned_permits: orphaned
-                .map(|it| (it.id.to_string(), fleet.called(it.node)))
-                .collect(),
-            failed_transfers: failed_transfers.collect(),
-            job_problems: jobs.iter().filter_map(|job| job.problem(wall)).collect(),
-            last_rollout: rollout_summary(this, now, group_name, None),
-            switched_off: stopped.values().cloned().collect(),
-            stopped,
-            failed_workers: worker_failures
-                .iter()
-                .map(|(server, why)| format!("on {server}, {why}"))
-                .collect(),
-            worker_failures,
-            settling: settling.len(),
-            other_versions,
-            name: group_name.to_string(),
-            service: group.service.as_ref().map(ToString::to_string),
-            version: group.stable.map(|release| fleet.version_of(release)),
-            origin: stable.and_then(|it| it.header.origin.clone()),
-            untrusted: stable
-                .and_then(|it| fleet.check_publisher(it).err())
-                .map(|it| it.to_string()),
-            counted,
-            serving: unavailable.as_ref().map(|out| counted - out.len()),
-            unavailable: unavailable.unwrap_or_default(),
-            members: group.members.len(),
-            quarantined: quarantined.map(|node| fleet.called(*node)).collect(),
-            absent: group.absent().map(|node| fleet.called(node)).collect(),
-            max_unavailable: group.policy.max_unavailable.to_string(),
-            policy: Some(PolicyView::from(&group.policy)),
-            limit: limit.as_ref().ok().copied(),
-            obstacle: limit.err().map(|error| error.to_string()),
-            permits: fleet.disrupted(group_name, group).len(),
-            rollout: group.rollouts.last().map(|rollout| phase_and_reason(&rollout.phase).0),
-            watchers: BTreeSet::from_iter(group.watchers.iter().map(|node| fleet.called(*node)))
-                .into_iter()
-                .collect(),
-            front: FrontView::of(this, now, (group_name, group)),
-            outdated: outdated.into_iter().collect(),
-        }
-    };
-    fleet.groups().iter().map(view).collect()
 }

@@ -9,6 +9,7 @@ mod credential;
 mod data;
 mod deployers;
 mod front;
+mod group;
 mod history;
 mod job;
 mod join_token;
@@ -30,7 +31,7 @@ mod words;
 
 pub use {
     action::*, audit::*, balanced::*, balancer::*, credential::*, data::*, deployers::*, front::*,
-    history::*, job::*, join_token::*, level::*, maintenance::*, mesh::*, notice::*, obstacle::*,
-    overview::*, permit::*, plan::*, release::*, roles::*, rollout::*, site::*, spread::*,
-    traffic::*, words::*,
+    group::*, history::*, job::*, join_token::*, level::*, maintenance::*, mesh::*, notice::*,
+    obstacle::*, overview::*, permit::*, plan::*, release::*, roles::*, rollout::*, site::*,
+    spread::*, traffic::*, words::*,
 };

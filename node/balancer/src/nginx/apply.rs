@@ -13,7 +13,7 @@ use super::group::Group;
 use super::layout::{self, Layout};
 use super::probe::Lanes;
 use super::program::{self, Program};
-use super::review::{Review, UNUSED};
+use super::review::Review;
 use super::steering::test_or_renew;
 use super::syntax::{self, Directive, Texts};
 use super::takeover::{self, Member, Takeover};
@@ -115,20 +115,22 @@ pub async fn apply(caller: &Caller, request: &Request) -> Result<Applied, Failed
     let (layout, list) = (&Layout::of(config, &places, default_log), &mandate.list);
     let has_cookie = !request.no_cookie && program.can_set_cookies();
     let lookup = &lookup_among(&caller.client.nodes().await?);
-    let remarks =
-        Review { config, places: &places, layout, list, lookup, default_log, has_cookie }.remarks();
+    let review = Review { config, places: &places, layout, list, lookup, default_log, has_cookie };
+    let first_step = layout.upstream.as_ref().map(|upstream| review.first_step(upstream));
     let backend = mandate.backend;
     let mut words = format!(
         "nginx has the servers of {group} in the upstream {backend}, and this node keeps them up to date"
     );
-    for Remark { effect, problem, fix } in remarks {
+    for remark in review.remarks() {
+        let is_first_step = first_step.as_ref() == Some(&remark);
+        let Remark { effect, problem, fix } = remark;
         match effect {
             // A first step is no warning.
             Effect::Unused if view.is_http2 => {
                 words +=
                     &format!("\nFor gRPC, write in a location of your site:  grpc_pass {backend};")
             }
-            Effect::Unused if problem.starts_with(UNUSED) => words += &format!("\nnext, {fix}"),
+            Effect::Unused if is_first_step => words += &format!("\nnext, {fix}"),
             _ if effect == Effect::Unused || effect.matters(view.has_process, view.strategy) => {
                 warnings.push(format!("{problem}\n    {fix}"))
             }

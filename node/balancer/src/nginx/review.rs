@@ -16,9 +16,6 @@ use super::syntax::Directive;
 use super::takeover;
 use crate::configuration::Lookup;
 
-/// Beginning of the remark on a configuration that has no line for the group yet.
-pub(super) const UNUSED: &str = "no site uses the upstream";
-
 /// Lines that one remark names.
 const LINES_MAX: usize = 20;
 
@@ -87,13 +84,7 @@ impl Review<'_> {
         let mut all =
             Vec::from_iter(blocks.iter().filter_map(|it| self.way_around(it, &blocks, upstream)));
         if users.is_empty() && all.is_empty() {
-            let problem = format!("{UNUSED} {upstream}");
-            let fix = "write into a location of your site, in place of lines such as try_files, and reload nginx:";
-            all.push(remark(
-                Effect::Unused,
-                problem,
-                format!("{fix}  {}", include(&self.places.location)),
-            ));
+            all.push(self.first_step(upstream));
         }
         all.extend(blocks.iter().flat_map(|it| self.beside_include(it, &blocks, upstream)));
         all.extend(blocks.iter().filter_map(|block| self.in_own_site(block)));
@@ -105,6 +96,16 @@ impl Review<'_> {
         let mut said = BTreeSet::new();
         all.retain(|it| said.insert(it.fix.clone()));
         all
+    }
+
+    /// Returns the remark on a configuration that has no line for the group yet.
+    pub(super) fn first_step(&self, upstream: &str) -> Remark {
+        let fix = "write into a location of your site, in place of lines such as try_files, and reload nginx:";
+        remark(
+            Effect::Unused,
+            format!("no site uses the upstream {upstream}"),
+            format!("{fix}  {}", include(&self.places.location)),
+        )
     }
 
     /// Names a line that sends requests to servers of the group, and not through its upstream.

@@ -1,6 +1,7 @@
 //! The rules that make the list of problems, from the state of the mesh and the self-check of each server.
 //!
 //! * `mesh`, [`connections`], `servers`, `groups`, `balancer`, `followers`, `sites`: the rules; `files`: those for a server without a daemon
+//! * `obscured`: when the absence of a finding proves nothing
 //! * `remarks`: activities and advice, which are no problems; `examination`: `baton doctor`, which applies the rules to fresh facts
 
 mod balancer;
@@ -10,6 +11,7 @@ mod files;
 mod followers;
 mod groups;
 mod mesh;
+mod obscured;
 mod remarks;
 mod servers;
 pub(super) mod sites;
@@ -95,7 +97,7 @@ impl Observations {
     }
 
     /// Whether nothing new is known of a server.
-    pub(super) fn is_away(&self, server: &str) -> bool {
+    fn is_away(&self, server: &str) -> bool {
         self.is_excused(server)
             || self
                 .health

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use baton_protocol::id::{GroupName, NodeId};
+use baton_protocol::monitor::followers::{Presence, Sighting};
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;
@@ -18,16 +19,12 @@ pub(super) struct Followers(BTreeMap<GroupName, Known>);
 struct Known {
     node: NodeId,
     follower: LostFollower,
-    is_lost: bool,
-    /// Whether the group has been seen without a rollout since the loss.
-    has_settled: bool,
-    /// Version of the group until then.
-    version: Option<String>,
+    #[serde(default)]
+    presence: Presence,
 }
 
 impl Followers {
-    /// Learns from new self-checks. A follower that its own server no longer has was removed on purpose, and a deployment without a
-    /// lost one shows that people do without it.
+    /// Learns from new self-checks.
     pub(super) async fn renew(
         &mut self,
         handle: &NodeHandle,
@@ -42,22 +39,18 @@ impl Followers {
         let Some(members) = members.await else { return };
         self.0.retain(|name, known| {
             let Some(group) = status.group(name) else { return false };
-            // The last rollout of the follower may end after its loss.
-            if known.has_settled {
-                return known.version == group.version;
-            }
-            known.version.clone_from(&group.version);
-            known.is_lost = members.get(&known.follower.server) != Some(&known.node);
-            if known.is_lost {
-                known.has_settled = group.last_rollout.as_ref().is_none_or(|rollout| rollout.over);
-                return true;
-            }
             let own = health.nodes.iter().find(|server| server.node == known.follower.server);
-            own.is_none_or(|server| server.stopped_followers.contains(name))
+            let next = known.presence.after(Sighting {
+                is_member: members.get(&known.follower.server) == Some(&known.node),
+                is_removed: own.is_some_and(|server| !server.stopped_followers.contains(name)),
+                has_rollout: group.last_rollout.as_ref().is_some_and(|rollout| !rollout.over),
+                version: group.version.as_deref(),
+            });
+            next.map(|next| known.presence = next).is_some()
         });
         for server in &health.nodes {
             for state in &server.followers {
-                let (Some(&node), Some(group)) =
+                let (Some(&node), Some(_)) =
                     (members.get(&server.node), status.group(&state.group))
                 else {
                     continue;
@@ -71,23 +64,21 @@ impl Followers {
                 let follower = LostFollower { server: server.node.clone(), state, successor: None };
                 self.0.insert(
                     follower.state.group.clone(),
-                    Known {
-                        node,
-                        follower,
-                        is_lost: false,
-                        has_settled: false,
-                        version: group.version.clone(),
-                    },
+                    Known { node, follower, presence: Presence::Present },
                 );
             }
         }
-        if self.0.values().any(|known| known.is_lost) {
+        if self.0.values().any(|known| known.presence != Presence::Present) {
             let successor = deployers::of(handle).await.with_key.pop_first();
             self.0.values_mut().for_each(|known| known.follower.successor.clone_from(&successor));
         }
     }
 
     pub(super) fn lost(&self) -> Vec<LostFollower> {
-        self.0.values().filter(|known| known.is_lost).map(|known| known.follower.clone()).collect()
+        self.0
+            .values()
+            .filter(|known| known.presence != Presence::Present)
+            .map(|known| known.follower.clone())
+            .collect()
     }
 }

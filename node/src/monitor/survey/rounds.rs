@@ -12,7 +12,7 @@ use super::{Survey, news};
 use crate::monitor::health::Dials;
 use crate::monitor::query::{Query, SurveyQuery};
 use crate::monitor::{Monitor, overview};
-use baton_api::finding::{Finding, FindingKind, Severity};
+use baton_api::finding::{Finding, FindingKind};
 use baton_api::view::{self, Status};
 use baton_host::clock;
 use baton_host::store::write_atomically;
@@ -120,35 +120,11 @@ impl Rounds {
         }
         self.visits.renew(&monitor.node, &before, &mut survey).await;
         let seen = survey.beside(status(monitor).await?);
-        let found = BTreeMap::from_iter(
-            seen.judge(|_| true).into_iter().map(|finding| (finding.id(), finding)),
-        );
-        self.has_problems = found.values().any(|finding| finding.kind != FindingKind::Voters);
-        let critical = Vec::from_iter(
-            found
-                .values()
-                .filter(|finding| finding.severity == Severity::Critical)
-                .filter_map(|finding| finding.group.clone()),
-        );
-        let ids = BTreeSet::from_iter(found.keys().cloned());
-        let is_obscured = |finding: &Finding| {
-            // A service counts as out of use while nothing is known of its balancer.
-            let group = seen.status.groups.iter().find(|group| {
-                finding.kind == FindingKind::Service && finding.group.as_ref() == Some(&group.name)
-            });
-            let lacks_balancer = group.is_some_and(|group| {
-                !group.watchers.is_empty()
-                    && group.watchers.iter().all(|server| seen.is_away(server))
-            });
-            // A worse problem of a site hides a lesser one.
-            let is_hidden = finding.kind == FindingKind::Site
-                && !ids.contains(&finding.id())
-                && finding.group.as_ref().is_some_and(|group| critical.contains(group));
-            !leads
-                || is_hidden
-                || lacks_balancer
-                || finding.servers.iter().any(|server| seen.is_away(server))
-        };
+        let present = seen.judge(|_| true);
+        self.has_problems = present.iter().any(|finding| finding.kind != FindingKind::Voters);
+        let found =
+            BTreeMap::from_iter(present.iter().map(|finding| (finding.id(), finding.clone())));
+        let is_obscured = |finding: &Finding| !leads || seen.obscure(finding, &present);
         let changes = survey.tracker.observe(clock::wall(), found, is_obscured);
         news::add(&mut survey.news, changes, clock::wall());
         Some(survey)

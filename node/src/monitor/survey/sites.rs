@@ -1,25 +1,18 @@
 //! Regular visits of the real sites.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use baton_protocol::id::GroupName;
 use baton_protocol::monitor::problems::UsualStatus;
+use baton_protocol::monitor::visits::{Outcome, Streak};
 use futures::future::join_all;
 
 use super::Survey;
 use super::rounds::is_due;
 use crate::driver::NodeHandle;
 use crate::monitor::{rules, site};
-use baton_api::view::{GroupView, RolloutState, Status};
-
-/// Pause between two visits: of a site that works, of one that has just failed, and of one that has failed often.
-const VISIT_EVERY: Duration = Duration::from_secs(55);
-const RETRY_EVERY: Duration = Duration::from_secs(7);
-const RECHECK_EVERY: Duration = Duration::from_secs(25);
-
-/// Visits in a row without a good answer that follow each other quickly.
-const RETRIES_MAX: u32 = 12;
+use baton_api::view::Status;
 
 /// Schedule of each group that has a release and a balancer.
 #[derive(Default)]
@@ -29,9 +22,7 @@ pub(super) struct Visits(BTreeMap<String, Schedule>);
 struct Schedule {
     front: Front,
     visited_at: Option<Instant>,
-    /// Visits in a row that have found a problem, and ones that no balancer has made.
-    failures: u32,
-    unanswered: u32,
+    streak: Streak,
 }
 
 /// Facts of a group after whose change its site may answer differently.
@@ -58,12 +49,17 @@ impl Visits {
                 domains: group.settings.domains.names.iter().map(ToString::to_string).collect(),
                 is_served: group.serving != Some(0),
             };
-            let same = earlier.remove(&group.name).filter(|schedule| schedule.front == front);
-            has_changed |= same.is_none();
-            self.0.insert(
-                group.name.clone(),
-                same.unwrap_or(Schedule { front, ..Schedule::default() }),
-            );
+            let mut schedule = earlier.remove(&group.name).unwrap_or_default();
+            if schedule.front != front {
+                // A rollout has its own visits, so the regular one waits for its end, or for one pause.
+                let has_begun = schedule.front.last_end.is_some() && front.last_end.is_none();
+                (schedule.front, schedule.visited_at) = (front, has_begun.then(Instant::now));
+                if !has_begun {
+                    schedule.streak = Streak::default();
+                }
+                has_changed = true;
+            }
+            self.0.insert(group.name.clone(), schedule);
         }
         has_changed
     }
@@ -71,13 +67,13 @@ impl Visits {
     /// Makes all visits due that were not just made.
     pub(super) fn hurry(&mut self) {
         for schedule in self.0.values_mut() {
-            schedule.visited_at.take_if(|at| at.elapsed() >= RETRY_EVERY);
+            schedule.visited_at.take_if(|at| at.elapsed() >= schedule.streak.pause(true));
         }
     }
 
     /// Whether a balancer is expected to answer in a moment, as after the start of its daemon.
     pub(super) fn lack_answers(&self) -> bool {
-        self.0.values().any(|schedule| (1..RETRIES_MAX).contains(&schedule.unanswered))
+        self.0.values().any(|schedule| schedule.streak.pause(false).is_zero())
     }
 
     /// Makes the visits that are due.
@@ -93,11 +89,10 @@ impl Visits {
             let record = survey.sites.entry(group.name.clone()).or_default();
             record.is_off =
                 survey.health.nodes.iter().any(|server| server.unvisited.contains(&name));
-            let has_problem = !rules::sites::of_group(group, record).is_empty();
             if record.is_off {
                 record.views.clear();
-                schedule.unanswered = 0;
-            } else if schedule.is_due(group, has_problem) {
+                schedule.streak = Streak::default();
+            } else if is_due(schedule.visited_at, schedule.streak.pause(false)) {
                 schedule.visited_at = Some(Instant::now());
                 visits.push(async move { (group, site::of(node, name).await) });
             }
@@ -109,27 +104,12 @@ impl Visits {
             views.iter().filter_map(|view| view.status).for_each(|status| usual.observe(status));
             (record.views, record.usual_status, record.version) =
                 (views, usual.0, group.version.clone());
-            let schedule = self.0.entry(group.name.clone()).or_default();
-            let in_a_row =
-                |count: u32, is_so: bool| if is_so { count.saturating_add(1) } else { 0 };
-            schedule.failures =
-                in_a_row(schedule.failures, !rules::sites::of_group(group, record).is_empty());
-            schedule.unanswered = in_a_row(schedule.unanswered, record.views.is_empty());
-        }
-    }
-}
-
-impl Schedule {
-    fn is_due(&self, group: &GroupView, has_problem: bool) -> bool {
-        // HAProxy counts a visit as a user, and the error guard is to judge a release by real ones.
-        let is_judged =
-            matches!(group.rollout, Some(RolloutState::Forward | RolloutState::RollingBack));
-        match (has_problem, self.failures, self.unanswered) {
-            (true, ..RETRIES_MAX, _) => is_due(self.visited_at, RETRY_EVERY),
-            (true, ..) => is_due(self.visited_at, RECHECK_EVERY),
-            _ if is_judged => false,
-            (_, _, 1..RETRIES_MAX) => true,
-            _ => is_due(self.visited_at, VISIT_EVERY),
+            let outcome = match rules::sites::of_group(group, record).is_empty() {
+                _ if record.views.is_empty() => Outcome::Unanswered,
+                true => Outcome::Good,
+                false => Outcome::Failed,
+            };
+            self.0.entry(group.name.clone()).or_default().streak.observe(outcome);
         }
     }
 }

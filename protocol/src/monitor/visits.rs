@@ -1,0 +1,64 @@
+//! Schedule of the regular visits of a real site.
+
+use core::time::Duration;
+
+/// Pause between two visits: of a site that works, of one that has just failed, and of one that has failed often.
+const VISIT_EVERY: Duration = Duration::from_secs(55);
+const RETRY_EVERY: Duration = Duration::from_secs(7);
+const RECHECK_EVERY: Duration = Duration::from_secs(25);
+
+/// Visits in a row without a good answer that follow each other quickly.
+const RETRIES_MAX: u32 = 12;
+
+/// Outcome of a visit through all balancers of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Outcome {
+    /// No visit has found a problem.
+    #[default]
+    Good,
+    /// A visit has found a problem.
+    Failed,
+    /// No balancer has made the visit.
+    Unanswered,
+}
+
+/// Last outcome of a site's visits, and how often it has come in a row.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Streak(Outcome, u32);
+
+impl Streak {
+    /// Adds a visit.
+    pub fn observe(&mut self, outcome: Outcome) {
+        *self = Self(outcome, if self.0 == outcome { self.1.saturating_add(1) } else { 1 });
+    }
+
+    /// Returns the pause before the next visit. It is short while a person waits, and none while a balancer's daemon may be starting.
+    pub fn pause(self, is_awaited: bool) -> Duration {
+        match self {
+            Self(Outcome::Unanswered, ..RETRIES_MAX) => Duration::ZERO,
+            Self(Outcome::Failed, ..RETRIES_MAX) => RETRY_EVERY,
+            _ if is_awaited => RETRY_EVERY,
+            Self(Outcome::Failed, _) => RECHECK_EVERY,
+            _ => VISIT_EVERY,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quick_repetitions_are_bounded_and_no_pause_exceeds_a_minute() {
+        let mut streak = Streak::default();
+        for (outcome, first, last) in
+            [(Outcome::Unanswered, 0, 55), (Outcome::Failed, 7, 25), (Outcome::Good, 55, 55)]
+        {
+            let pauses = [(); 20].map(|()| {
+                streak.observe(outcome);
+                streak.pause(false).as_secs()
+            });
+            assert_eq!([pauses[0], pauses[19]], [first, last], "{outcome:?}");
+        }
+    }
+}
