@@ -72,6 +72,10 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::ShutdownBlamed => return scenario!("holders-shut-down.toml"),
         Mutant::VisitIgnored => return scenario!("front-page-fails.toml"),
         Mutant::SharedPageBlamed => return scenario!("front-page-fails-everywhere.toml"),
+        Mutant::RoutesIgnored => return scenario!("one-route-fails.toml"),
+        Mutant::SharedRouteBlamed => return scenario!("one-route-fails-everywhere.toml"),
+        Mutant::RealSiteIgnored => return scenario!("real-site-fails.toml"),
+        Mutant::NoServerReturns => return scenario!("one-route-fails-late.toml"),
         Mutant::HangsIgnored => return scenario!("pages-hang.toml"),
         Mutant::SuspicionIgnored => return scenario!("quiet-site.toml"),
         Mutant::ErrorsIgnored => return scenario!("release-errs.toml"),
@@ -116,7 +120,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 100] = [
+pub const MUTANTS: [Mutant; 104] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -215,6 +219,10 @@ pub const MUTANTS: [Mutant; 100] = [
     Mutant::VariablesByAnyOperator,
     Mutant::VisitIgnored,
     Mutant::SharedPageBlamed,
+    Mutant::RoutesIgnored,
+    Mutant::SharedRouteBlamed,
+    Mutant::RealSiteIgnored,
+    Mutant::NoServerReturns,
     Mutant::HangsIgnored,
     Mutant::SuspicionIgnored,
 ];

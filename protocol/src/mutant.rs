@@ -206,6 +206,14 @@ pub enum Mutant {
     SharedPageBlamed,
     /// Requests that get no answer count for nothing.
     HangsIgnored,
+    /// Only all requests together are judged.
+    RoutesIgnored,
+    /// A release is blamed for a route that fails on the old one, too.
+    SharedRouteBlamed,
+    /// Nobody visits the real site in a rollout.
+    RealSiteIgnored,
+    /// A rollout pauses with all users on a suspect release.
+    NoServerReturns,
     /// Only a release that is clearly worse holds up a rollout.
     SuspicionIgnored,
     /// The leader puts orders into the log without checking their authors. No other node may obey them, so that this is no

@@ -41,7 +41,7 @@ pub enum Outcome {
 
 /// Returns the public address of a site that works on its balancer. A private one says nothing about users.
 pub fn address_of(views: &[SiteView]) -> Option<Url> {
-    let view = views.iter().find(|view| view.problem.is_none())?;
+    let view = views.iter().find(|view| view.problem.is_none() && !view.is_intended)?;
     let mut url = Url::parse(view.address.as_ref()?).ok()?;
     if view.is_inner {
         url.set_port(None).ok()?;
@@ -168,6 +168,6 @@ async fn ask_unverified(page: &Url) -> Option<Answer> {
     let authority = format!("{}:{}", page.host_str()?, page.port_or_known_default()?);
     let headers = [("host".to_owned(), page.authority().to_owned())].into();
     let question = HttpQuestion { headers, has_tls: true, ..HttpQuestion::default() };
-    let visitor = Visitor { authority, question, user: None, within: ANSWERED_WITHIN };
+    let visitor = Visitor { authority, question, site: None, user: None, within: ANSWERED_WITHIN };
     Some(visitor.visit(&[page.path().to_owned()]).await.into_iter().next()?.answer)
 }

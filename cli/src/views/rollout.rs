@@ -276,6 +276,13 @@ fn events(view: &RolloutView) -> Vec<String> {
     } else {
         Some(&view.version)
     };
+    events.extend(view.control.iter().map(|server| {
+        format!(
+            "{} is suspect, and no old server is left: {server} goes back to {} for a comparison",
+            view.version,
+            or_dash(view.previous.as_ref())
+        )
+    }));
     for task in &view.tasks {
         match (&task.node, task.state) {
             (Some(node), _) => events.push(format!("task {} runs on {node}", task.name)),
@@ -323,7 +330,7 @@ fn last_word(view: &RolloutView) -> String {
         .error_guard
         .as_ref()
         .filter(|_| view.phase == RolloutState::Done)
-        .map(|it| it.text.clone());
+        .map(|guard| [std::slice::from_ref(&guard.text), &guard.remarks].concat().join("\n"));
     let left = (!view.left_behind.is_empty()).then(|| {
         format!("no answer from {}: each follows when it is back", view.left_behind.join(", "))
     });

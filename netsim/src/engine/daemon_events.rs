@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use baton_protocol::agent::releases::StoreEvent;
 use baton_protocol::agent::service::ServiceEvent;
+use baton_protocol::agent::visit::real_site::SiteVisit;
 use baton_protocol::disk::Token;
 use baton_protocol::id::NodeId;
 use baton_protocol::node::Input;
@@ -44,6 +45,8 @@ pub(crate) enum News {
     Written { daemon_run: u64, from: NodeId, object: ObjectId, index: u32 },
     /// The runtime reports an event of the service.
     Seen { daemon_run: u64, slot: Slot, event: ServiceEvent },
+    /// The visit of the real site has ended.
+    SiteVisited { daemon_run: u64, visit: Box<SiteVisit> },
     /// The runtime reports an event of the site.
     Site { daemon_run: u64, event: ServiceEvent },
 }
@@ -69,6 +72,9 @@ impl World {
             News::Arrived { from, transfer } => self.arrived(from, host, transfer),
             News::Written { daemon_run, from, object, index } => {
                 self.written(host, daemon_run, from, object, index)
+            }
+            News::SiteVisited { daemon_run, visit } => {
+                self.in_daemon_run(host, daemon_run).then(|| Input::SiteVisited(group(), *visit))
             }
             News::NoTwin { daemon_run } => self
                 .in_daemon_run(host, daemon_run)

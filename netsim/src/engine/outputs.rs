@@ -58,6 +58,7 @@ impl World {
                 self.judge.offered(host, &self.hosts[host], &offer);
                 self.hosts[host].offer = offer;
             }
+            Output::VisitSite(_, order) => self.visit_real_site(host, &order),
             Output::Measure(measurement) => self.measure(host, measurement),
             // No key runs on two hosts here.
             Output::SeekTwin(_) => {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use baton_protocol::agent::balancer::{AgentLink, BalancerStatus, Server as Seen, Weighting};
 use baton_protocol::agent::requests::{Details, RequestCount};
+use baton_protocol::agent::routes::{Outcome, RouteCount};
 use baton_protocol::agent::steering::{Answer, Lane, weights};
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::node::Input;
@@ -108,6 +109,8 @@ struct Server {
     against: u32,
     sessions: u32,
     requests: RequestCount,
+    /// Requests since the last reading.
+    routes: Vec<RouteCount>,
     /// Claim to the next request, for a weighted round robin.
     credit: i64,
     maintained_until: Option<Instant>,
@@ -163,6 +166,11 @@ impl Server {
             weighting,
             sessions: self.sessions,
             requests: traits.load.as_ref().map(|_| self.requests),
+            routes: traits
+                .load
+                .as_ref()
+                .filter(|load| load.routes > 0)
+                .map(|_| self.routes.clone()),
             state: state.to_owned(),
             ..Seen::up()
         }
@@ -286,6 +294,11 @@ impl Balancer {
         self.servers.values_mut().for_each(|it| it.requests = RequestCount::default());
     }
 
+    /// Returns the instances to which the balancer sends.
+    pub(super) fn targets(&self) -> impl Iterator<Item = (Host, Slot)> {
+        self.servers.iter().filter(|(_, server)| server.sends()).map(|(instance, _)| *instance)
+    }
+
     /// Returns whether the balancer sends any request to a server.
     pub(crate) fn reaches(&self, server: (Host, Slot)) -> bool {
         self.servers.get(&server).is_some_and(|it| it.is_reached(&self.traits))
@@ -323,14 +336,19 @@ impl World {
         let looks = balancer.ticks.is_multiple_of(LOOK_TICKS) && balancer.reload.is_none();
         let status = (looks && self.hosts[host].stopped.is_none())
             .then(|| balancer.status(self.now, &self.hosts));
+        balancer.servers.values_mut().filter(|_| looks).for_each(|server| server.routes.clear());
         self.after(TICK, Event::Balancer);
         if let Some(status) = status {
+            self.announce_site(host);
             self.feed(host, Input::Balancer(group(), status));
         }
     }
 
     /// Sends the requests of one tick.
     fn send_requests(&mut self) {
+        if self.load().is_some_and(|load| load.is_late) {
+            self.around.has_been_alone |= self.only_errs();
+        }
         let Some(balancer) = &mut self.balancer else { return };
         let Some(load) = balancer.traits.load.clone() else { return };
         for _ in 0..load.rate {
@@ -348,9 +366,10 @@ impl World {
                 .filter(|it| machine.shares_socket() && !it.is_hidden)
                 .min_by_key(|it| !it.is_ready());
             let service = shared.unwrap_or(machine.instance(slot));
+            let route = if load.routes > 0 { balancer.traits.rng.below(load.routes) } else { 0 };
             let served = load.serve(
                 self.now,
-                (host, service),
+                (host, service, route),
                 (self.around, &self.catalog),
                 &mut balancer.traits.rng,
             );
@@ -361,7 +380,19 @@ impl World {
                 true => Details { unanswered: 1, ..Details::default() }.into(),
                 false => RequestCount { refused, ..RequestCount::new(1 - failed, failed) },
             };
-            balancer.servers.entry((host, slot)).or_default().requests += count;
+            let server = balancer.servers.entry((host, slot)).or_default();
+            server.requests += count;
+            let outcome = match (count.total(), failed, refused) {
+                (0, ..) => Outcome::Hung,
+                (_, 1, _) => Outcome::Error(500),
+                (.., 1) => Outcome::Error(404),
+                _ => Outcome::Served,
+            };
+            server.routes.extend((load.routes > 0).then(|| RouteCount {
+                route: format!("POST /r{route}"),
+                outcome,
+                count: 1,
+            }));
         }
     }
 

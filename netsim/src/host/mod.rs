@@ -14,6 +14,7 @@ mod hooks;
 pub mod jobs;
 pub mod lifecycle;
 mod portions;
+mod real_site;
 pub mod service;
 pub mod service_steps;
 pub mod shared_socket;

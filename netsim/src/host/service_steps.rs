@@ -16,6 +16,7 @@ use crate::engine::world::World;
 use crate::faults::triggered_actions::Moment;
 use crate::host::service::{Follow, Process};
 use crate::host::store::ReleaseBehavior;
+use crate::host::users::Breaks;
 use crate::report::tally::count;
 use crate::run::mesh::group;
 
@@ -125,7 +126,7 @@ impl World {
         }
     }
 
-    fn behavior(&self, host: Host, slot: Slot) -> Option<ReleaseBehavior> {
+    pub(super) fn behavior(&self, host: Host, slot: Slot) -> Option<ReleaseBehavior> {
         let release = match self.hosts[host].instance(slot).process {
             Process::Running { release, .. } | Process::Starting(release) => release,
             Process::None | Process::Ending(_) => return None,
@@ -137,9 +138,12 @@ impl World {
     }
 
     /// Returns the answer of an instance to a visit. The front page needs the database, and fails in a burst that spares no request.
-    fn front_page(&self, host: Host, slot: Slot) -> Answer {
+    pub(super) fn front_page(&self, host: Host, slot: Slot) -> Answer {
         let (share, until) = self.around.burst;
-        let is_down = self.now < self.around.database_from || (self.now < until && share == 1_000);
+        let is_down = self.now < self.around.database_from
+            || (self.now < until
+                && share == 1_000
+                && self.load().is_none_or(|load| load.breaks == Breaks::Everything));
         match self.behavior(host, slot) {
             None => Answer::Silence("connection refused".to_owned()),
             Some(it) if it == ReleaseBehavior::Broken || is_down => Answer::Status(500),

@@ -30,11 +30,27 @@ pub(crate) struct Load {
     pub(crate) refuses: bool,
     /// Whether that release lets them hang, until their clients leave.
     pub(crate) hangs: bool,
+    /// Routes, all equally frequent, if the balancer tells them and has a site to visit. With none, it is like HAProxy.
+    pub(crate) routes: u64,
+    /// Part of the site that a release which errs, and a burst, break.
+    pub(crate) breaks: Breaks,
+    /// Whether that release only begins to err once no old server gets users.
+    pub(crate) is_late: bool,
     /// Host on which a further share fails with any release, and that share.
     pub(crate) bad_server: Option<(Host, u64)>,
     /// Time for which the first release serves before the next one is seeded.
     #[serde(with = "seconds")]
     pub(crate) before: Duration,
+}
+
+/// Part of a site that fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Breaks {
+    Everything,
+    FirstRoute,
+    /// The front page, and only through the balancer. No user asks for it.
+    RealSite,
 }
 
 impl Default for Load {
@@ -45,6 +61,9 @@ impl Default for Load {
             release_errors: 1_000,
             refuses: false,
             hangs: false,
+            routes: 0,
+            breaks: Breaks::Everything,
+            is_late: false,
             bad_server: None,
             before: Duration::ZERO,
         }
@@ -58,6 +77,8 @@ pub(crate) struct Surroundings {
     pub(crate) database_from: Instant,
     /// Share of the requests that fail on all servers although their probes pass, and until when.
     pub(crate) burst: (u64, Instant),
+    /// Whether a release that errs has had all users at some time.
+    pub(crate) has_been_alone: bool,
 }
 
 /// End of a request.
@@ -74,20 +95,23 @@ impl Load {
     pub(crate) fn serve(
         &self,
         now: Instant,
-        (host, service): (Host, &Service),
+        (host, service, route): (Host, &Service, u64),
         (around, catalog): (Surroundings, &Catalog),
         rng: &mut Rng,
     ) -> Served {
         let errs = service.release().and_then(|it| catalog.get(&it)).is_some_and(|it| {
             matches!(it.behavior, ReleaseBehavior::Errs | ReleaseBehavior::Broken)
         });
+        let is_hit =
+            self.breaks == Breaks::Everything || (self.breaks == Breaks::FirstRoute && route == 0);
+        let errs = errs && is_hit && (around.has_been_alone || !self.is_late);
         let unready =
             if service.listens() && now < around.database_from { NEED_DATABASE } else { 1_000 };
         let causes = [
             Some(self.errors),
             (!service.is_ready()).then_some(unready),
             self.bad_server.filter(|(bad, _)| *bad == host).map(|(_, share)| share),
-            (now < around.burst.1).then_some(around.burst.0),
+            (now < around.burst.1 && is_hit).then_some(around.burst.0),
         ];
         if causes.into_iter().flatten().any(|share| rng.chance(share, 1_000)) {
             Served::Failed
@@ -100,6 +124,11 @@ impl Load {
 }
 
 impl World {
+    /// Returns the requests of the users, if a balancer counts them.
+    pub(crate) fn load(&self) -> Option<&Load> {
+        self.shape.balancer.as_ref()?.load.as_ref()
+    }
+
     /// Stops the database, without which no probe passes.
     pub(crate) fn stop_database(&mut self, wait: Duration) {
         self.around.database_from = self.around.database_from.max(self.now.after(wait));

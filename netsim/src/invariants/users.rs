@@ -1,4 +1,4 @@
-//! Rules that are judged by what the users get: Visit, Error guard, Shared failure, the progress of the Way back, and All is well.
+//! Rules that are judged by what the users get: Visit, Real site, Error guard, Routes, Control, Shared failure, the progress of the Way back, and All is well.
 //!
 //! Each forbids a state to last. They hold only while the mesh is able to see and to act.
 
@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use baton_protocol::agent::controller::{Balance, ServiceAction};
 use baton_protocol::fleet::findings::GuardResult;
 use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::policy::OnFailure;
 use baton_protocol::fleet::rollout::RolloutPhase;
 use baton_protocol::id::{NodeId, RolloutId};
 use baton_protocol::level::Level;
@@ -19,7 +20,7 @@ use crate::engine::world::World;
 use crate::host::service::{AgentAnswer, Service};
 use crate::host::simulated_host::SimulatedHost;
 use crate::host::store::ReleaseBehavior;
-use crate::host::users::Served;
+use crate::host::users::{Breaks, Served};
 use crate::run::mesh::group;
 
 /// Time for which requests are remembered.
@@ -30,7 +31,22 @@ const REQUESTS_MIN: usize = 100;
 /// Forbidden state: its description, the seconds for which it is tolerated, and the function that finds it.
 type Rule = (&'static str, u64, fn(&World, &Group) -> bool);
 
-const RULES: [Rule; 10] = [
+const RULES: [Rule; 13] = [
+    (
+        "rule Routes: a rollout is done although its release fails a frequent route",
+        0,
+        |world, group| keeps(world, group, Breaks::FirstRoute),
+    ),
+    (
+        "rule Real site: a rollout is done although its release fails through the balancer",
+        0,
+        |world, group| keeps(world, group, Breaks::RealSite),
+    ),
+    (
+        "rule Control: a rollout pauses with all users on a suspect release",
+        0,
+        pauses_without_old_server,
+    ),
     (
         "rule Error guard: the last old server leaves for a release that has served nobody",
         0,
@@ -153,7 +169,7 @@ pub(super) fn check_action(
 
 /// Whether a release that errs lets its requests hang. These count only after 20 s, in which a new instance may be cold.
 fn hangs(world: &World) -> bool {
-    world.shape.balancer.as_ref().and_then(|it| it.load.as_ref()).is_some_and(|it| it.hangs)
+    world.load().is_some_and(|it| it.hangs)
 }
 
 fn behaves(world: &World, group: &Group, behavior: ReleaseBehavior) -> bool {
@@ -165,14 +181,31 @@ fn behaves(world: &World, group: &Group, behavior: ReleaseBehavior) -> bool {
 
 /// This holds only in scenarios in which users have come before the rollout, and none of their requests has failed.
 fn leaves_for_dead_release(world: &World, group: &Group) -> bool {
-    let load = world.shape.balancer.as_ref().and_then(|it| it.load.as_ref());
+    let load = world.load();
     let is_plain =
         load.is_some_and(|it| it.release_errors == 1_000 && it.errors == 0 && !it.before.is_zero());
     let is_last = world.judge.users.reached.len() == group.counted().count();
     is_plain
+        && load.is_some_and(|load| load.breaks == Breaks::Everything && !load.is_late)
         && is_last
         && behaves(world, group, ReleaseBehavior::Errs)
         && group.active().is_some_and(|it| !it.is_back() && !it.skips_guard)
+}
+
+/// Whether the group has completed a release that breaks this part of the site.
+fn keeps(world: &World, group: &Group, part: Breaks) -> bool {
+    let stable = group.stable.and_then(|release| world.catalog.get(&release));
+    world.load().is_some_and(|load| load.breaks == part)
+        && stable.is_some_and(|made| made.behavior == ReleaseBehavior::Errs)
+}
+
+fn pauses_without_old_server(world: &World, group: &Group) -> bool {
+    world.load().is_some_and(|load| load.is_late)
+        && group.policy.on_failure == OnFailure::Rollback
+        && group.active().is_some_and(|rollout| {
+            matches!(rollout.phase, RolloutPhase::Paused { ordered: false, .. })
+        })
+        && world.only_errs()
 }
 
 fn serves_broken_page(world: &World, _: &Group) -> bool {

@@ -261,6 +261,7 @@ impl Mesh {
             ready_path: None,
             is_grpc: false,
             closed: Vec::new(),
+            intended: Default::default(),
             build: None,
             has_assets: false,
             tasks,
@@ -301,6 +302,7 @@ impl Mesh {
             ready_path: None,
             is_grpc: false,
             closed: Vec::new(),
+            intended: Default::default(),
             build: None,
             has_assets: self.assets,
             tasks,
@@ -363,6 +365,7 @@ fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
             deadline: Duration::from_secs(20),
             question: Default::default(),
             pages: None,
+            intended: Default::default(),
         },
         drain: Drain {
             listen: Some("127.0.0.1:80".to_owned()),

@@ -161,8 +161,11 @@ impl Shape {
         self.policy.freeze = rng.chance(1, 4).then(|| vec![name(freeze::WINDOW)]);
         let Some(balancer) = &mut self.balancer else { return };
         balancer.sticky = rng.chance(1, 3) && !balancer.is_steered;
-        balancer.load =
-            (!seed.is_multiple_of(3)).then(|| Load { errors: seed % 40, ..Load::default() });
+        balancer.load = (!seed.is_multiple_of(3)).then(|| Load {
+            errors: seed % 40,
+            routes: if balancer.is_steered { 12 } else { 0 },
+            ..Load::default()
+        });
         if rng.chance(1, 2) {
             self.policy.strategy = Some(Strategy::Canary);
             self.policy.stages = Some(vec![2, 4, 25, 100]);

@@ -160,6 +160,10 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::ConnectionsNotKept
         | Mutant::VisitIgnored
         | Mutant::SharedPageBlamed
+        | Mutant::RoutesIgnored
+        | Mutant::SharedRouteBlamed
+        | Mutant::RealSiteIgnored
+        | Mutant::NoServerReturns
         | Mutant::HangsIgnored
         | Mutant::SuspicionIgnored
         | Mutant::ErrorsIgnored

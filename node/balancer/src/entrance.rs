@@ -1,7 +1,7 @@
 //! Entrance of a site: the address at which the balancer on this machine takes the requests that it sends to a group.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use baton_protocol::agent::visit::Site;
 use baton_protocol::id::GroupName;
@@ -23,6 +23,19 @@ pub struct Entrance {
     pub site: Site,
     /// Path from which on requests go to the group.
     pub path: String,
+    /// Way in which the balancer records a visit.
+    pub trace: Trace,
+}
+
+/// Trace that a visit leaves in a balancer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Trace {
+    /// The requests are counted like those of users.
+    Counted,
+    /// This log tells which server has answered.
+    Logged(PathBuf),
+    /// Nothing is recorded for baton.
+    Absent,
 }
 
 /// Result of the search for an entrance.

@@ -2,7 +2,7 @@
 //!
 //! * `haproxy`, `stats`, `pace`, `checks`, `processes`, `state_file`: reading HAProxy; `configuration`: changing its file
 //! * `nginx`: steering and reading nginx; `reach`: the address that a balancer gets for a server; `entrance`: the one at which users come in
-//! * `domains`: the sites that baton writes itself, and their certificates; `backlog`: requests that wait
+//! * `domains`: the sites that baton writes itself, and their certificates; `backlog`, `stalled`: requests that wait
 
 mod backlog;
 pub mod checks;
@@ -16,6 +16,7 @@ mod pace;
 pub mod processes;
 pub mod program;
 pub mod reach;
+mod stalled;
 pub mod state_file;
 mod stats;
 

@@ -122,6 +122,8 @@ impl Columns {
                 has_http_check,
                 waiting: 0,
                 failing_paths: Vec::new(),
+                routes: None,
+                stalled: None,
                 address: self.address.and_then(field).and_then(|it| it.parse().ok()),
             },
         ))

@@ -1,6 +1,7 @@
 //! Measurements of gates, in the background.
 
 use baton_protocol::agent::gates::{GateResult, Measurement};
+use baton_protocol::node::Input;
 
 use super::Driver;
 use crate::gates::{Subject, measure};
@@ -17,7 +18,7 @@ impl Driver {
                 None => GateResult::Inconclusive { reason: "it is not configured".to_owned() },
             };
             tracing::info!(group = %measurement.group, gate = %measurement.gate, %result, "measured");
-            let _ = tell.send((measurement, result)).await;
+            let _ = tell.send(Input::Measured(measurement, result)).await;
         });
     }
 }

@@ -17,6 +17,7 @@ mod notes;
 mod own_addresses;
 mod packing;
 mod queries;
+mod real_site;
 mod recent_chunks;
 mod requests;
 mod seeding;
@@ -38,7 +39,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_protocol::agent::gates::{GateResult, Measurement};
 use baton_protocol::agent::releases::{CheckScope, StoreCommand, StoreEvent};
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::disk::{Batch, Token};
@@ -90,7 +90,7 @@ const SERVICE_EVENTS_MAX: usize = 1024;
 /// Balancer readings that may wait. More would only be older.
 const READINGS_MAX: usize = 4;
 
-/// Results of gates that may wait.
+/// Results of gates and visits that may wait.
 const GATES_MAX: usize = 16;
 
 /// Results of tasks and other work that may wait.
@@ -263,7 +263,7 @@ struct Sources {
     stored: mpsc::Receiver<Stored>,
     services: mpsc::Receiver<(InstanceName, ServiceEvent)>,
     results: mpsc::Receiver<Input>,
-    gates: mpsc::Receiver<(Measurement, GateResult)>,
+    gates: mpsc::Receiver<Input>,
     readings: mpsc::Receiver<Sight>,
     failed_uploads: mpsc::UnboundedReceiver<u64>,
     requested: mpsc::Receiver<Request>,
@@ -292,7 +292,7 @@ struct Driver {
     instances: BTreeMap<InstanceName, Instance>,
     tell_service: mpsc::Sender<(InstanceName, ServiceEvent)>,
     tell_result: mpsc::Sender<Input>,
-    tell_gate: mpsc::Sender<(Measurement, GateResult)>,
+    tell_gate: mpsc::Sender<Input>,
     seeded: seeding::Inbox,
     operations: Operations,
     uploads: Uploads,
@@ -361,9 +361,7 @@ impl Driver {
                                 self.feed(Input::Service(instance, event));
                             }
                             Some(result) = from.results.recv() => self.take_result(result),
-                            Some((measurement, result)) = from.gates.recv() => {
-                                self.feed(Input::Measured(measurement, result));
-                            }
+                            Some(result) = from.gates.recv() => self.feed(result),
                             Some(Sight { group, status, remarks, site }) = from.readings.recv() => {
                                 if self.node.agent().remarks().get(&group).map_or(&[][..], Vec::as_slice) != remarks {
                                     self.feed(Input::Remarks(group.clone(), remarks));
@@ -513,12 +511,13 @@ impl Driver {
             Output::Persist(batch) => drop(self.batches.send(batch)),
             Output::Store(command) => drop(self.store_commands.send(command)),
             Output::Service(instance, action) => {
-                self.instances.get(&instance).map(|service| service.actions.send(action));
+                self.instances.get(&instance).map(|service| service.actions.send(action).is_ok());
             }
             Output::Task(action) => self.run_task(action),
             Output::Job(action) => self.run_job(action),
             Output::Clear(group) => self.clear(group),
             Output::Settings(group, offer) => self.means.services.take_offer(&group, offer),
+            Output::VisitSite(group, order) => self.visit_site(group, order),
             Output::Measure(measurement) => self.measure(measurement),
             Output::SeekTwin(addresses) => self.seek_twin(addresses),
             Output::Restart => self.must_restart = true,

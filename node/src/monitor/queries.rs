@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use baton_protocol::baton_toml::intended::Intended;
 use baton_protocol::id::NodeId;
 use baton_protocol::monitor::claims::{Claim, Claims, Turn};
 use futures::future::join_all;
@@ -84,8 +85,15 @@ pub(crate) fn answerer(config: Config, board: Arc<Board>) -> AnswerQuery {
             Query::Output(question) => question.answer(from, node, config, &reads),
             Query::Site(group) => {
                 let is_http = node.agent().site(&group).is_some();
+                let known = node.fleet().groups().get(&group);
+                let releases = known.into_iter().flat_map(|known| {
+                    known.stable.into_iter().chain(known.active().map(|rollout| rollout.release))
+                });
+                let intended = Intended(
+                    releases.flat_map(|release| node.fleet().intended(release).0.clone()).collect(),
+                );
                 later(&looks, async move {
-                    json(&site::answer(config.data_dir.clone(), group, is_http).await)
+                    json(&site::answer(config.data_dir.clone(), group, is_http, intended).await)
                 })
             }
             Query::Storage(question) => question.answer(&config, &checks),

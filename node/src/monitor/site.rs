@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use baton_protocol::agent::visit::{Answer, Kind, NEW_ANSWERS_WITHIN};
+use baton_protocol::baton_toml::intended::Intended;
 use baton_protocol::baton_toml::question::HttpQuestion;
 use baton_protocol::id::GroupName;
 use futures::future::join_all;
@@ -49,30 +50,51 @@ pub(crate) async fn of(node: &NodeHandle, group: GroupName) -> Vec<SiteView> {
 }
 
 /// Answers the question. `is_http` says that the balancer is seen to reach the group by HTTP.
-pub(super) async fn answer(data_dir: PathBuf, group: GroupName, is_http: bool) -> Option<SiteView> {
+pub(super) async fn answer(
+    data_dir: PathBuf,
+    group: GroupName,
+    is_http: bool,
+    intended: Intended,
+) -> Option<SiteView> {
     match tokio::task::spawn_blocking(move || entrance::find(&data_dir, &group)).await.ok()? {
-        Found::At(entrance) if is_http => Some(visit(entrance).await),
+        Found::At(entrance) if is_http => Some(visit(entrance, &intended).await),
         Found::Missing(fix) => Some(SiteView { problem: Some(fix), ..SiteView::default() }),
         Found::At(_) | Found::Unknown => None,
     }
 }
 
-async fn visit(Entrance { address, site, path }: Entrance) -> SiteView {
+/// Returns the address of a site's front page, and a visitor that comes in there.
+pub(crate) fn visitor(Entrance { address, site, path, .. }: &Entrance) -> (String, Visitor) {
     let (scheme, usual_port) = if site.is_https { ("https", 443) } else { ("http", 80) };
-    let mut host = site.host.unwrap_or_else(|| name_of(address.ip()));
+    let mut host = site.host.clone().unwrap_or_else(|| name_of(address.ip()));
     if address.port() != usual_port {
         host += &format!(":{}", address.port());
     }
     let (url, headers) = (format!("{scheme}://{host}{path}"), [("host".to_owned(), host)].into());
     let question = HttpQuestion { headers, has_tls: site.is_https, ..HttpQuestion::default() };
-    let (authority, began) = (address.to_string(), Instant::now());
-    let visitor = Visitor { authority, question, user: None, within: NEW_ANSWERS_WITHIN };
-    let stops = visitor.visit(&[path]).await;
+    (
+        url,
+        Visitor {
+            authority: address.to_string(),
+            question,
+            site: None,
+            user: None,
+            within: NEW_ANSWERS_WITHIN,
+        },
+    )
+}
+
+async fn visit(entrance: Entrance, intended: &Intended) -> SiteView {
+    let ((url, visitor), began) = (visitor(&entrance), Instant::now());
+    let mut stops = visitor.visit(&[entrance.path]).await;
+    stops.retain(|stop| stop.kind == Kind::Page || !stop.is_intended(intended));
+    let is_intended = stops.first().is_some_and(|page| page.is_intended(intended));
     let (page, files) = stops.split_first().map_or((None, &[][..]), |(it, rest)| (Some(it), rest));
     let missing = files.iter().filter(|it| !it.answer.works()).take(MISSING_MAX);
     SiteView {
         balancer: String::new(),
         is_inner: false,
+        is_intended,
         broken_file: files
             .iter()
             .find(|file| {
@@ -83,7 +105,9 @@ async fn visit(Entrance { address, site, path }: Entrance) -> SiteView {
         status: page.and_then(|it| {
             if let Answer::Status(status) = it.answer { Some(status) } else { None }
         }),
-        problem: page.filter(|it| it.answer.is_broken()).map(|it| format!("{url} {}", it.answer)),
+        problem: page
+            .filter(|it| it.answer.is_broken() && !is_intended)
+            .map(|it| format!("{url} {}", it.answer)),
         address: Some(url),
         milliseconds: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
         files: files.len(),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::requests::RequestCount;
+use crate::agent::routes::RouteCount;
 use crate::codec::{Field, Variant};
 use crate::fleet::canary::Weight;
 use crate::id::Round;
@@ -65,13 +66,16 @@ pub struct Server {
     /// Address to which the balancer sends, if it tells that.
     #[serde(with = "Field::<5>")]
     pub address: Option<SocketAddr>,
-    /// Methods and paths that have failed most often in the last minute, each with its count, if the balancer tells them.
+    /// Paths that have failed most often, as version 0.5 reports them. `routes` has taken their place.
     #[serde(with = "Field::<5>")]
     pub failing_paths: Vec<(String, u32)>,
+    /// Requests that have ended since the reading before; `None` if the balancer tells no paths.
+    #[serde(with = "Field::<6>")]
+    pub routes: Option<Vec<RouteCount>>,
+    /// Requests that have waited for seconds without any answer, if that is known.
+    #[serde(with = "Field::<6>")]
+    pub stalled: Option<u32>,
 }
-
-/// Paths that a server of a balancer reports, and that a finding names.
-pub const PATHS_MAX: usize = 3;
 
 impl Server {
     /// Returns the words that name the address after the server's name, as " at 10.0.0.2"; none if it is unknown.
@@ -94,6 +98,8 @@ impl Server {
             waiting: 0,
             address: None,
             failing_paths: Vec::new(),
+            routes: None,
+            stalled: None,
         }
     }
 }

@@ -144,7 +144,7 @@ impl DesiredState {
                 false if fleet.may_read(name, node) => Access::Awaited,
                 false => Access::Denied,
             },
-            visit: visit_rule(fleet, group, held.is_some()),
+            visit: visit_rule(fleet, group, held.map(|(permit, _)| permit)),
             site: group.rollouts.iter().rev().find_map(|it| it.findings.site.clone()),
         };
         let active = group.active();
@@ -164,12 +164,14 @@ impl DesiredState {
 }
 
 /// Returns the weight of the visit. The permit of an aborted rollout keeps its rule, so that an abort lets no failed instance in.
-fn visit_rule(fleet: &Fleet, group: &Group, holds_permit: bool) -> VisitRule {
+fn visit_rule(fleet: &Fleet, group: &Group, held: Option<&Permit>) -> VisitRule {
     let rollout =
-        group.rollouts.iter().next_back().filter(|it| holds_permit || !it.phase.is_over());
+        group.rollouts.iter().next_back().filter(|it| held.is_some() || !it.phase.is_over());
     match rollout {
         _ if fleet.level() < Level::FIFTH || group.is_going_back() => VisitRule::Off,
-        Some(it) if it.is_back() => VisitRule::Off,
+        Some(it) if it.is_back() || held.is_some_and(|permit| it.is_control(permit)) => {
+            VisitRule::Off
+        }
         Some(it) if it.skips_guard || group.policy.error_guard_off => VisitRule::Warns,
         Some(_) => VisitRule::Decides,
         None => VisitRule::Off,

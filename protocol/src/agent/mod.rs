@@ -8,7 +8,7 @@
 //! * [`log_wait`]: the start of services after a boot; [`listing`]: the servers that the balancer beside this node is to have,
 //!   and [`reach`] their addresses; [`remark`]: lines of its configuration that work against baton; [`certificate`]: its domains
 //! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service
-//! * [`balancer`]: traffic that load balancers send to a service, and their [`requests`]; [`gates`]: checks that a release must pass;
+//! * [`balancer`]: traffic that load balancers send to a service, and their [`requests`] and [`routes`]; [`gates`]: checks that a release must pass;
 //!   [`visit`]: whether the pages of a new instance work
 //! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count; [`port`]: whether
 //!   another program answers them. The runtime of each instance drives these three itself
@@ -32,6 +32,7 @@ pub mod removed_groups;
 pub mod report;
 pub mod requests;
 pub mod retention;
+pub mod routes;
 pub mod service;
 pub mod shutdown;
 pub mod steering;
@@ -78,6 +79,7 @@ use removed_groups::{Remains, RemovedGroups};
 use report::Report;
 use service::{Process, ServiceEvent};
 use task::{TaskAction, TaskHolder};
+use visit::real_site::{SiteOrder, SiteVisit, SiteVisits};
 use visit::{Site, VisitWord};
 
 /// Time without progress after which a release's missing chunks are requested anew. The swarm recovers from losses
@@ -131,6 +133,8 @@ pub enum Input {
     Site(GroupName, Option<Site>),
     /// Word of the leader about the visits of a group.
     VisitWord(GroupName, VisitWord),
+    /// Result of the visit of a real site.
+    SiteVisited(GroupName, SiteVisit),
     /// Result of a measurement.
     Measured(Measurement, GateResult),
     /// Traffic from the balancers of a group, as reported by the leader while this node held this permit, or none.
@@ -158,6 +162,8 @@ pub enum Output {
     Clear(GroupName),
     /// Measurement of a gate to make. Answered by `Measured`.
     Measure(Measurement),
+    /// Visit of a real site to make. Answered by `SiteVisited`.
+    VisitSite(GroupName, SiteOrder),
     /// Command for the store.
     Store(StoreCommand),
     /// Object for the swarm to fetch or serve.
@@ -206,6 +212,7 @@ pub struct Agent {
     remarks: BTreeMap<GroupName, Vec<Remark>>,
     old_sites: BTreeSet<GroupName>,
     sites: BTreeMap<GroupName, Site>,
+    site_visits: SiteVisits,
     gates: GateMonitor,
     round: Round,
     last_report: Option<Report>,
@@ -264,6 +271,7 @@ impl Agent {
             remarks: BTreeMap::new(),
             old_sites: BTreeSet::new(),
             sites: BTreeMap::new(),
+            site_visits: SiteVisits::default(),
             gates: GateMonitor::new(gates),
             round: Round::default(),
             last_report: None,
@@ -323,12 +331,8 @@ impl Agent {
             balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect(),
             gates: self.gates.readings(),
             sites: self.sites.clone(),
-            old_sites: self
-                .old_sites
-                .iter()
-                .filter(|_| self.desired.level >= Level::SIXTH)
-                .cloned()
-                .collect(),
+            old_sites: self.old_sites.clone(),
+            site_visits: self.site_visits.report(now),
             remarks: self
                 .remarks
                 .iter()
@@ -336,6 +340,9 @@ impl Agent {
                 .filter(|(_, it)| !it.is_empty())
                 .collect(),
         };
+        if self.desired.level < Level::SIXTH {
+            report.lower_to_fifth();
+        }
         if self.desired.level < Level::FIFTH {
             report.lower_to_fourth();
         }
@@ -770,6 +777,12 @@ impl Machine for Agent {
                 self.sites.remove(&name);
                 self.sites.extend(site.map(|it| (name, it)));
             }
+            Input::VisitWord(name, VisitWord::RealSite(order)) => {
+                if self.sites.contains_key(&name) && self.site_visits.begins(now, &name, &order) {
+                    self.outputs.push_back(Output::VisitSite(name, order));
+                }
+            }
+            Input::SiteVisited(name, visit) => self.site_visits.ended(now, name, visit),
             Input::VisitWord(name, word) => {
                 self.with_controller(now, &name, |it, at| it.receive_visit_word(at, word));
             }

@@ -8,6 +8,7 @@ use crate::agent::balancer::{BalancerReading, BalancerStatus};
 use crate::agent::gates::GateReadings;
 use crate::agent::remark::Remark;
 use crate::agent::requests::Details;
+use crate::agent::visit::real_site::SiteVisit;
 use crate::agent::visit::{Site, VisitReport};
 use crate::codec::Field;
 use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, RevisionId, RolloutId, Round};
@@ -47,9 +48,28 @@ pub struct Report {
     /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
     #[serde(with = "Field::<6>")]
     pub old_sites: BTreeSet<GroupName>,
+    /// Visits of real sites that the leader has just ordered.
+    #[serde(with = "Field::<6>")]
+    pub site_visits: BTreeMap<GroupName, SiteVisit>,
 }
 
 impl Report {
+    /// Removes what a mesh below the sixth level cannot carry.
+    pub(super) fn lower_to_fifth(&mut self) {
+        (self.old_sites, self.site_visits) = Default::default();
+        self.sites.values_mut().for_each(|site| site.headers.clear());
+        for ServiceReport { visit, .. } in self.services.values_mut() {
+            (visit.is_on, visit.lacks_page, visit.missing_files) = Default::default();
+        }
+        for reading in self.balancers.values_mut() {
+            if let BalancerStatus::Seen(servers) = &mut reading.status {
+                servers
+                    .values_mut()
+                    .for_each(|server| (server.routes, server.stalled) = (None, None));
+            }
+        }
+    }
+
     /// Removes what a mesh below the fifth level cannot carry.
     pub(super) fn lower_to_fourth(&mut self) {
         self.services
@@ -93,6 +113,7 @@ impl Report {
             && self.balancers == other.balancers
             && self.out_under == other.out_under
             && self.gates == other.gates
+            && self.site_visits == other.site_visits
     }
 }
 

@@ -95,6 +95,7 @@ fn upgrade() -> SignedHeader {
         ready_path: None,
         is_grpc: false,
         closed: Vec::new(),
+        intended: Default::default(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,

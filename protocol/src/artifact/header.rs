@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::build::BuildRecord;
 use super::origin::Origin;
+use crate::baton_toml::intended::{INTENDED_MAX, Intended};
 use crate::baton_toml::job::JobTitle;
 use crate::baton_toml::runtime;
 use crate::baton_toml::site;
@@ -57,6 +58,9 @@ pub struct Header {
     /// Paths that the site of the release closes. They stay closed after a rollback, also on a server that has never had the release.
     #[serde(with = "Field::<6>")]
     pub closed: Vec<String>,
+    /// Answers that are no failures. The leader needs them.
+    #[serde(with = "Field::<6>")]
+    pub intended: Intended,
 }
 
 /// Reference to a chunk, as manifests use it.
@@ -109,6 +113,9 @@ pub enum HeaderError {
         "a build has at most {VARIABLES_MAX} variables, with names of up to {VARIABLE_NAME_BYTES_MAX} bytes"
     )]
     Build,
+    /// The intended answers are too many, or too long.
+    #[error("a release has at most {INTENDED_MAX} intended answers, each of one short line")]
+    Intended,
     /// The closed paths are too many, or one is no path.
     #[error(transparent)]
     Closed(#[from] site::RuleError),
@@ -152,6 +159,9 @@ impl Header {
         };
         if runtimes().count() > runtime::KEYS.len() || !runtimes().all(is_word) {
             return Err(HeaderError::Build);
+        }
+        if !self.intended.is_bounded() {
+            return Err(HeaderError::Intended);
         }
         site::check_closed(&self.closed)?;
         let allowed = 1..=MANIFEST_PIECE_BYTES_MAX;

@@ -13,6 +13,7 @@ use super::task::{TaskSpec, TaskTitle};
 pub use super::template::TemplateError;
 use crate::agent::visit::Site;
 use crate::artifact::path::SafePath;
+use crate::baton_toml::intended::Intended;
 pub use crate::baton_toml::reader::{
     BuildSpec, EXAMPLE, ImageRecipe, Install, LEAST_FILE, Recipe, ServiceFile, SpecError, fill,
     http_port, parse, variables,
@@ -130,13 +131,24 @@ pub struct Readiness {
     /// Paths that must work, beside the front page that each visit asks for. An empty list turns the visit off.
     #[serde(with = "Field::<5>")]
     pub pages: Option<Vec<String>>,
+    /// Answers that are no failures.
+    #[serde(with = "Field::<6>")]
+    pub intended: Intended,
 }
 
 impl Readiness {
     /// Returns the default settings for a probe.
     pub fn by(probe: Probe) -> Self {
         let [interval, timeout, deadline] = [1, 2, 60].map(Duration::from_secs);
-        Self { probe, interval, timeout, deadline, question: HttpQuestion::default(), pages: None }
+        Self {
+            probe,
+            interval,
+            timeout,
+            deadline,
+            question: HttpQuestion::default(),
+            pages: None,
+            intended: Intended::default(),
+        }
     }
 
     /// Returns the pages of a visit; `None` if there is no visit. With a `site`, a balancer reaches the service by HTTP.

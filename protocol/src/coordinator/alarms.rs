@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::errors::comparison::periods_of;
-use super::errors::history::{RequestHistory, second};
+use super::errors::history::{REPLACED_SETTINGS, RequestHistory, second};
 use super::errors::statistics::{Assessment, Certainty, Measure, assess};
 use super::errors::symptom::Symptom;
 use super::evidence::Evidence;
+use super::routes::judgment::{BrokenRoute, RouteComparison};
 use crate::agent::requests::RequestCount;
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
@@ -62,9 +63,10 @@ impl Checkup<'_> {
         // In a shared failure, the errors are no news.
         let users = self.shared_failure().or_else(|| {
             let (kind, finding) = self.errors(&running).or_else(|| self.symptoms())?;
-            let group = (self.name, self.group);
-            Some((kind, finding + &self.evidence.failing_paths(self.now, self.fleet, group, None)))
+            let routes = &self.evidence.requests(self.name)?.routes;
+            Some((kind, finding + &routes.most_failing(second(self.now), None)))
         });
+        let users = users.or_else(|| self.broken_route());
         let alarms: BTreeMap<_, _> = users.into_iter().chain(self.crash_loop(&running)).collect();
         let is_news = !crashes.is_empty() || !alarms.keys().eq(health.alarms.keys());
         is_news.then(|| HealthRecord { group: self.name.clone(), alarms, crashes })
@@ -178,6 +180,36 @@ impl Checkup<'_> {
                 format!("{} requests have failed, counting {}", found.tried, hang.in_words()),
             ))
         })
+    }
+
+    /// Finds a route that has worked, and now only fails. That is a rise if it has begun with the last change, or soon after it.
+    fn broken_route(self) -> Option<(AlarmKind, String)> {
+        let history = self.evidence.requests(self.name).filter(|_| {
+            !self.group.policy.error_guard_off && !mutant::active(Mutant::AlarmLeftOut)
+        })?;
+        let from = self
+            .evidence
+            .outage(self.name)
+            .and_then(|outage| outage.shared_at)
+            .map_or(0, |at| second(at) + 2);
+        let comparison =
+            RouteComparison { history, release: self.group.stable?, previous: None, from };
+        let lasts = |broken: &BrokenRoute, least| {
+            broken.case.certainty >= least && second(self.now) < broken.last.0 + BLAMED_FOR
+        };
+        let rise = self.group.last_change().and_then(|rollout| {
+            let previous =
+                if rollout.is_of_settings() { Some(REPLACED_SETTINGS) } else { rollout.previous };
+            let is_recent = self.suspect_rollout().is_some();
+            RouteComparison { previous, ..comparison }.worst(|broken| {
+                broken.has_never_worked() || (is_recent && lasts(broken, Certainty::Suspect))
+            })
+        });
+        let kind = if rise.is_some() { AlarmKind::ErrorRise } else { AlarmKind::ManyErrors };
+        let broken = rise.or_else(|| {
+            comparison.worst(|broken| broken.has_never_worked() || lasts(broken, Certainty::Worse))
+        })?;
+        Some((kind, broken.in_words(&self.fleet.version_of(comparison.release), None)))
     }
 
     /// Returns words for what a rollout has brought.

@@ -7,6 +7,7 @@ use crate::agent::balancer::BalancerStatus;
 use crate::agent::report::{Condition, Report, ServiceReport};
 use crate::coordinator::errors::history::RequestHistory;
 use crate::coordinator::outage::Outage;
+use crate::coordinator::real_site::SiteTrial;
 use crate::coordinator::visits::Doubts;
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
@@ -41,6 +42,7 @@ pub struct Evidence {
     pub(super) requests: BTreeMap<GroupName, RequestHistory>,
     pub(super) outages: BTreeMap<GroupName, Outage>,
     pub(super) doubts: BTreeMap<GroupName, Doubts>,
+    pub(super) site_trials: BTreeMap<GroupName, SiteTrial>,
 }
 
 impl Evidence {
@@ -56,6 +58,7 @@ impl Evidence {
             requests: BTreeMap::new(),
             outages: BTreeMap::new(),
             doubts: BTreeMap::new(),
+            site_trials: BTreeMap::new(),
         }
     }
 

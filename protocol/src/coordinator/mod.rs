@@ -17,7 +17,9 @@ pub mod left_open;
 pub mod maintenance;
 pub mod outage;
 mod presence;
+mod real_site;
 mod returns;
+pub mod routes;
 mod services;
 pub mod traffic;
 mod unread;
@@ -388,6 +390,7 @@ impl Coordinator {
         self.look_at = None;
         self.tell_failing(now, fleet);
         self.follow_visits(now, fleet);
+        self.follow_real_sites(now, fleet);
         // Broken servers go first: a rollback does not wait for maintenance.
         let goes_back = |group: &Group| group.active().is_some_and(Rollout::is_back);
         let first = self.is_maintenance_next && !fleet.groups().values().any(goes_back);

@@ -1,8 +1,5 @@
 //! Evidence about what the users get: requests that the balancers count, and probes that fail.
 
-use core::cmp::Reverse;
-use std::collections::BTreeMap;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -10,19 +7,15 @@ use super::errors::history::{CounterId, RequestHistory, second};
 use super::evidence::Evidence;
 use super::outage::Outage;
 use super::traffic::server_name;
-use crate::agent::balancer::{BalancerStatus, PATHS_MAX, Server};
+use crate::agent::balancer::{BalancerStatus, Server};
 use crate::agent::remark::{Effect, Remark};
 use crate::agent::report::ServiceReport;
 use crate::fleet::Fleet;
 use crate::fleet::group::{Group, Ports, Standing};
 use crate::fleet::rollout::Rollout;
 use crate::fleet::rollout::RolloutPhase;
-use crate::id::{GroupName, NodeId, ReleaseId};
-use crate::text;
+use crate::id::{GroupName, NodeId};
 use crate::time::Instant;
-
-/// Bytes of a method and its path in a finding.
-const PATH_BYTES_MAX: usize = 120;
 
 /// Reason why baton must not say that all is well with a group (rule All is well of `docs/safety.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -153,35 +146,6 @@ impl Evidence {
         })
     }
 
-    /// Returns words such as ". Most often: POST /cart, GET /" for the servers that run `release`, or for all; none if no path is known.
-    pub(super) fn failing_paths(
-        &self,
-        now: Instant,
-        fleet: &Fleet,
-        group: (&GroupName, &Group),
-        release: Option<ReleaseId>,
-    ) -> String {
-        let mut counts = BTreeMap::<_, u32>::new();
-        for (_, server, service) in
-            group.1.watchers.iter().flat_map(|it| self.balanced(now, fleet, group, *it))
-        {
-            let is_chosen =
-                release.is_none() || service.is_some_and(|(it, _)| it.release == release);
-            for (path, count) in server.failing_paths.iter().take(PATHS_MAX).filter(|_| is_chosen) {
-                let sum = counts.entry(path).or_default();
-                *sum = sum.saturating_add(*count);
-            }
-        }
-        let mut paths = Vec::from_iter(counts);
-        paths.sort_by_key(|(_, count)| Reverse(*count));
-        let named =
-            paths.iter().take(PATHS_MAX).map(|(path, _)| text::shorten(path, PATH_BYTES_MAX));
-        match Vec::from_iter(named).join(", ") {
-            none if none.is_empty() => none,
-            paths => format!(". Most often: {paths}"),
-        }
-    }
-
     /// Counts the requests in the last report of `watcher`.
     pub(super) fn count_requests(&mut self, now: Instant, fleet: &Fleet, watcher: NodeId) {
         for (name, group) in fleet.groups().iter().filter(|(_, it)| it.watchers.contains(&watcher))
@@ -197,7 +161,10 @@ impl Evidence {
                     .zip(group.active())
                     .and_then(|((it, _), rollout)| as_updated(it, rollout));
                 let service = service.map(|(it, ports)| (updated.as_ref().unwrap_or(it), ports));
-                history.read(second(now), id, server, service);
+                history.read(second(now), id, server, service, |counted| {
+                    let active = group.active().filter(|rollout| rollout.counted_as() == counted);
+                    Some(fleet.intended(active.map_or(counted, |rollout| rollout.release)))
+                });
             }
             self.requests.insert(name.clone(), history);
         }
@@ -223,7 +190,7 @@ impl Evidence {
 }
 
 /// Returns the report of a service that has the new settings of a rollout, as if these were another release.
-fn as_updated(service: &ServiceReport, rollout: &Rollout) -> Option<ServiceReport> {
+pub(super) fn as_updated(service: &ServiceReport, rollout: &Rollout) -> Option<ServiceReport> {
     let is_updated =
         rollout.is_of_settings() && rollout.settings.as_ref()?.to == service.settings.revision;
     is_updated.then(|| ServiceReport { release: Some(rollout.counted_as()), ..service.clone() })

@@ -109,6 +109,7 @@ impl From<FirstHeader> for Header {
             ready_path,
             is_grpc: false,
             closed: Vec::new(),
+            intended: Default::default(),
             build: None,
             has_assets,
             tasks,

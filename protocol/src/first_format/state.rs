@@ -251,6 +251,7 @@ impl From<FirstRollout> for Rollout {
             owner: None,
             approved: false,
             last_hold: None,
+            controls: 0,
             catches_up: false,
             settings: None,
             resumed_at: Default::default(),

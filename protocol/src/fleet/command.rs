@@ -498,6 +498,8 @@ pub enum Verdict {
     CompleteSwitch,
     /// Continues after a shared failure, or a rollback after its failed server has recovered. Servers that have failed meanwhile try again.
     Retry(#[serde(with = "Variant::<4>")] ()),
+    /// Returns this server to the previous release for a comparison. The grants of the decision lead there.
+    Compare(#[serde(with = "Variant::<6>")] NodeId),
 }
 
 impl HoldReason {
@@ -522,6 +524,7 @@ impl fmt::Display for Verdict {
             Self::Pause { reason, .. } => write!(f, "paused: {reason}"),
             Self::Rollback { reason } => write!(f, "rolls back: {reason}"),
             Self::Retry(()) => f.write_str("goes on after a shared failure"),
+            Self::Compare(_) => f.write_str("one server goes back for a comparison"),
             Self::RolledBack => f.write_str("rolled back"),
             Self::Switch { servers } => {
                 write!(f, "switch to green on {} of the servers", servers.len())
@@ -544,6 +547,7 @@ impl Verdict {
             | Self::RolledBack
             | Self::Switch { .. }
             | Self::Retry(())
+            | Self::Compare(_)
             | Self::CompleteSwitch => None,
         }
     }

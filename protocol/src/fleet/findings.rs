@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::requests::RequestCount;
 use crate::agent::visit::Site;
+use crate::baton_toml::intended::Intended;
 use crate::codec::Field;
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
@@ -37,6 +38,31 @@ pub struct Findings {
     /// Whether a visit has seen a reason for which the release answers with more redirects.
     #[serde(with = "Field::<5>")]
     pub redirects_are_meant: bool,
+    /// Routes of which the requests of a completed rollout say nothing.
+    #[serde(with = "Field::<6>")]
+    pub coverage: Option<Coverage>,
+    /// Status of the real site's front page with the previous release, for the next leader.
+    #[serde(with = "Field::<6>")]
+    pub front_page: Option<u16>,
+}
+
+/// Unserved routes that a rollout names.
+pub const UNSERVED_MAX: usize = 8;
+
+/// Knowledge of the routes at the end of a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Coverage {
+    /// The balancer counts requests, and tells no paths.
+    NoRoutes,
+    /// The balancer tells them.
+    Routes {
+        /// Most important of the usual routes that the release has not served.
+        unserved: Vec<String>,
+        /// Number of the others.
+        more: u64,
+        /// Requests that still wait for the release, if they are unusually many.
+        stalled: u32,
+    },
 }
 
 /// Requests by which the error guard judges a release.
@@ -80,6 +106,12 @@ impl Rollout {
 }
 
 impl Fleet {
+    /// Returns the answers that a release gives on purpose.
+    pub fn intended(&self, release: ReleaseId) -> &Intended {
+        static NONE: Intended = Intended(Vec::new());
+        self.releases.get(&release).map_or(&NONE, |known| &known.header.intended)
+    }
+
     /// Returns whether the rollout under way has failed or has never got ready, so that a correction may replace it.
     pub fn awaits_correction(&self, group: &Group) -> bool {
         let Some(rollout) = group.active().filter(|_| self.level >= Level::FOURTH) else {

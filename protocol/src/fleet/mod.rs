@@ -31,6 +31,7 @@ pub mod canary;
 pub mod cap;
 pub mod closed;
 pub mod command;
+pub mod control;
 pub mod convergence;
 pub mod departure;
 mod downtime;

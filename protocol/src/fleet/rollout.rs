@@ -100,6 +100,9 @@ pub struct Rollout {
     /// Kind of the last reason to pause or block. Below the sixth level, only the words of that reason tell it.
     #[serde(with = "Field::<6>")]
     pub last_hold: Option<HoldReason>,
+    /// Times that a server has gone back for a comparison.
+    #[serde(with = "Field::<6>")]
+    pub controls: u8,
 }
 
 /// State of a rollout.

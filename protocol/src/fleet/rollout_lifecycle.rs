@@ -91,6 +91,7 @@ impl Fleet {
             only: None,
             owner: verified.operator.as_ref().filter(|_| has_owner).map(|operator| operator.key),
             approved: false,
+            controls: 0,
             last_hold: is_sixth_level.then_some(HoldReason::Other),
         };
         rollout.pause_for_task(None);
@@ -363,7 +364,9 @@ impl Fleet {
         }
         if !decision.grants.is_empty() {
             let rollout = self.active(name)?;
-            let target = rollout.target().filter(|_| rollout.may_start());
+            let is_control = matches!(decision.verdict, Some(Verdict::Compare(_)));
+            let target = if is_control { rollout.previous } else { rollout.target() };
+            let target = target.filter(|_| rollout.may_start());
             let target = target.ok_or_else(|| Refusal::Order("no permits now".to_owned()))?;
             events.extend(self.grant(index, name, target, decision)?);
         }
@@ -404,6 +407,7 @@ impl Fleet {
                 let id = rollout.id;
                 events.extend(self.try_again(name, id));
             }
+            Verdict::Compare(node) => events.extend(self.begin_control(name, *node)?),
             Verdict::RolledBack => self.complete_rollback(name, now)?,
             Verdict::Switch { servers } => events.extend(self.switch(name, servers, now)?),
             Verdict::CompleteSwitch => self.active_mut(name)?.complete_switch()?,
@@ -672,10 +676,14 @@ impl Fleet {
         if let Some(active) = active.filter(|_| self.level >= Level::FOURTH) {
             active.resumed_at = self.applied;
         }
+        // A control server that has failed follows the rollout again.
+        let target =
+            self.active(name).ok().filter(|active| active.controls > 0).and_then(Rollout::target);
         let permits = self.permits.values_mut();
         let failed = permits.filter(|it| it.is_of(rollout) && it.failure().is_some());
         let again = failed.filter_map(|permit| {
-            permit.step_mut()?.failure = None;
+            let step = permit.step_mut()?;
+            (step.release, step.failure) = (target.unwrap_or(step.release), None);
             Some(Event::PermitChanged(permit.id, permit.node))
         });
         again.collect()

@@ -183,6 +183,7 @@ impl Mesh {
             ready_path: None,
             is_grpc: false,
             closed: Vec::new(),
+            intended: Default::default(),
             build: None,
             jobs: Vec::new(),
             has_assets: false,

@@ -10,6 +10,7 @@ use crate::agent::removed_groups::Remains;
 use crate::agent::service::ServiceEvent;
 use crate::agent::task::TaskAction;
 use crate::agent::visit::Site;
+use crate::agent::visit::real_site::{SiteOrder, SiteVisit};
 use crate::artifact::header::SignedHeader;
 use crate::disk::{Batch, Token};
 use crate::fleet::balancers::CertificateReport;
@@ -78,6 +79,8 @@ pub enum Input {
     OldSites(std::collections::BTreeSet<GroupName>),
     /// The runtime has measured a gate.
     Measured(Measurement, GateResult),
+    /// Result of the visit of a real site.
+    SiteVisited(GroupName, SiteVisit),
     /// This machine has other addresses now.
     Addresses(Vec<Address>),
     /// The runtime has looked for another daemon with the key of this node.
@@ -125,6 +128,8 @@ pub enum Output {
     Settings(GroupName, Offer),
     /// Measure a gate. Answered by `Measured`.
     Measure(Measurement),
+    /// Visit of a real site to make. Answered by `SiteVisited`.
+    VisitSite(GroupName, SiteOrder),
     /// Find out whether a daemon with the key of this node answers at one of these addresses. Answered by `TwinSought`.
     SeekTwin(Vec<Address>),
     /// End this daemon, and start another one.

@@ -282,6 +282,9 @@ impl Node {
             }
             Input::OldSites(groups) => self.agent.handle(now, agent::Input::OldSites(groups)),
             Input::Site(group, site) => self.agent.handle(now, agent::Input::Site(group, site)),
+            Input::SiteVisited(group, visit) => {
+                self.agent.handle(now, agent::Input::SiteVisited(group, visit))
+            }
             Input::Measured(measurement, result) => {
                 self.agent.handle(now, agent::Input::Measured(measurement, result));
             }

@@ -219,6 +219,9 @@ impl Node {
                 agent::Output::Task(action) => self.outputs.push_back(Output::Task(action)),
                 agent::Output::Job(action) => self.outputs.push_back(Output::Job(action)),
                 agent::Output::Clear(group) => self.outputs.push_back(Output::Clear(group)),
+                agent::Output::VisitSite(group, order) => {
+                    self.outputs.push_back(Output::VisitSite(group, order))
+                }
                 agent::Output::Measure(gate) => self.outputs.push_back(Output::Measure(gate)),
                 agent::Output::Store(command) => self.command_store(now, command),
                 agent::Output::Want(want) => {

@@ -187,6 +187,7 @@ mod tests {
             ready_path: None,
             is_grpc: false,
             closed: Vec::new(),
+            intended: Default::default(),
             build: None,
             jobs: Vec::new(),
             has_assets: false,

@@ -64,6 +64,7 @@ fn header(version: &str, sequence: u64) -> Header {
         ready_path: None,
         is_grpc: false,
         closed: Vec::new(),
+        intended: Default::default(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,

@@ -99,6 +99,7 @@ pub(crate) fn founded() -> (Fleet, Setting) {
             ready_path: None,
             is_grpc: false,
             closed: Vec::new(),
+            intended: Default::default(),
             build: None,
             jobs: Vec::new(),
             has_assets: false,

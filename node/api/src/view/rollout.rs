@@ -80,6 +80,9 @@ pub struct RolloutView {
     /// Reason why the error guard waits for more requests; known to the leader alone.
     #[serde(default)]
     pub suspicion: Option<String>,
+    /// Server that is on its way to the previous release, to be compared with the others.
+    #[serde(default)]
+    pub control: Option<String>,
     /// Traffic of each version; known to the leader alone.
     pub traffic: Option<RolloutTraffic>,
     /// Rest of the watch after the last server; known to the leader alone.
@@ -530,6 +533,11 @@ pub fn rollout_summary(
             .map(|node| fleet.called(node))
             .collect(),
         error_guard: traffic::error_guard(this, group, rollout),
+        control: fleet
+            .permits()
+            .values()
+            .find(|permit| rollout.is_control(permit))
+            .map(|permit| fleet.called(permit.node)),
         suspicion: judged.and_then(|(it, progress)| it.suspicion(progress)),
         traffic: traffic::of_last_rollout(this, now, (name, group)).filter(|_| is_last),
         watch_left_seconds: judged

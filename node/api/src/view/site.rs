@@ -28,6 +28,9 @@ pub struct SiteView {
     /// Whether users come through an outer balancer, and so by another port.
     #[serde(default)]
     pub is_inner: bool,
+    /// Whether `baton.toml` names the status as intended.
+    #[serde(default)]
+    pub is_intended: bool,
 }
 
 /// Last regular visit of a group's site.

@@ -10,7 +10,7 @@ use baton_protocol::coordinator::errors::symptom::Symptom;
 use baton_protocol::coordinator::evidence::Evidence;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::canary::Weight;
-use baton_protocol::fleet::findings::{ErrorRecord, GuardResult};
+use baton_protocol::fleet::findings::{Coverage, ErrorRecord, GuardResult};
 use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::rollout::Rollout;
 use baton_protocol::id::{GroupName, LogIndex, ReleaseId};
@@ -71,7 +71,7 @@ pub struct RolloutTraffic {
 }
 
 /// Judgment of a rollout by the error guard.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ErrorGuardView {
     /// Result; `None` if the guard does not watch this rollout.
     pub result: Option<GuardResult>,
@@ -80,6 +80,12 @@ pub struct ErrorGuardView {
     /// Whether hardly any request of the release has failed or gone unanswered. One that has passed may only be no worse than the last.
     #[serde(default)]
     pub is_clean: bool,
+    /// Most important of the usual routes that the release had not served when its rollout ended.
+    #[serde(default)]
+    pub unserved_routes: Vec<String>,
+    /// Lines on what the requests have not shown.
+    #[serde(default)]
+    pub remarks: Vec<String>,
 }
 
 type Named<'a> = (&'a GroupName, &'a Group);
@@ -205,10 +211,20 @@ pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Opti
         return Some(ErrorGuardView {
             result: Some(GuardResult::Uncounted),
             text,
-            is_clean: false,
+            ..ErrorGuardView::default()
         });
     }
-    let text = match record {
+    let whole = Symptom::Unanswered;
+    let hung = record.map_or(0, |record| record.release.details.unanswered);
+    let counted = record.map(|record| ErrorRecord {
+        before: whole.as_failures(record.before),
+        previous: whole.as_failures(record.previous),
+        release: whole.as_failures(record.release),
+        ..record
+    });
+    let has_routes = matches!(rollout.findings.coverage, Some(Coverage::Routes { .. }));
+    // HAProxy takes each long poll for unanswered.
+    let mut text = match if has_routes { counted } else { record } {
         Some(ErrorRecord { result: GuardResult::TooFewRequests, release, .. }) => {
             match release.failed {
                 0 if release.total() == 1 => not_judged("1 request"),
@@ -246,5 +262,51 @@ pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Opti
     };
     let is_clean =
         record.is_some_and(|it| Symptom::Unanswered.as_failures(it.release).share() <= CLEAN_SHARE);
-    Some(ErrorGuardView { result: record.map(|it| it.result), text, is_clean })
+    if hung > 0 {
+        text += &format!(
+            "; {hung} with the release {}",
+            if has_routes {
+                "got no answer before their clients left"
+            } else {
+                "waited long for an answer"
+            }
+        );
+    }
+    let mut view = ErrorGuardView {
+        result: record.map(|it| it.result),
+        text,
+        is_clean,
+        ..ErrorGuardView::default()
+    };
+    view.add_coverage(rollout.findings.coverage.as_ref());
+    if rollout.findings.coverage == Some(Coverage::NoRoutes)
+        && !fleet.intended(rollout.release).0.is_empty()
+    {
+        view.remarks.push("warning: HAProxy counts only classes of statuses. So `intended = [503]` hides every 5xx, and an entry with a path holds only for visits".to_owned());
+    }
+    Some(view)
+}
+
+impl ErrorGuardView {
+    fn add_coverage(&mut self, coverage: Option<&Coverage>) {
+        match coverage {
+            Some(Coverage::NoRoutes) if self.result == Some(GuardResult::Passed) => {
+                self.remarks.push(
+                    "baton sees no routes behind HAProxy, so one broken page among many can pass"
+                        .to_owned(),
+                );
+            }
+            Some(Coverage::Routes { unserved, more, stalled }) => {
+                self.remarks.extend((*stalled > 0).then(|| {
+                    format!(
+                        "warning: {stalled} requests still wait for an answer, far more than before"
+                    )
+                }));
+                let others = if *more > 0 { format!(", and {more} more") } else { String::new() };
+                self.remarks.extend((!unserved.is_empty()).then(|| format!("usual routes not served yet: {}{others}. If one fails, baton reports a problem", unserved.join(", "))));
+                self.unserved_routes.clone_from(unserved);
+            }
+            _ => {}
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use baton_protocol::agent::visit::Site;
 
 use super::syntax::{has_open_target, is_used, keyword, sections, target, words};
-use crate::entrance::{self, Entrance, Found};
+use crate::entrance::{self, Entrance, Found, Trace};
 
 /// Returns the entrance to a backend in the text of a `file`.
 pub(crate) fn entrance(config: &str, backend: &str, file: &Path) -> Found {
@@ -23,11 +23,12 @@ pub(crate) fn entrance(config: &str, backend: &str, file: &Path) -> Found {
         binds.filter(|it| words(it).all(|word| word != "accept-proxy")).filter_map(move |bind| {
             let address = entrance::local_address(words(bind).nth(1)?.split(',').next()?)?;
             let site = Site {
+                headers: Default::default(),
                 host: host.clone()?,
                 is_https: words(bind).any(|it| it == "ssl"),
                 front_page: None,
             };
-            Some(Entrance { address, site, path: "/".to_owned() })
+            Some(Entrance { address, site, path: "/".to_owned(), trace: Trace::Counted })
         })
     });
     entrance::best(all).map_or(Found::Unknown, Found::At)

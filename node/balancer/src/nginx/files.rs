@@ -19,8 +19,9 @@ use baton_host::nginx::own_lines::OwnLines;
 pub(super) use baton_host::nginx::{HEAD, is_batons};
 use baton_host::site::Edition;
 
-/// Fields of baton's log, with `@` for the beginning of the group's variables. The path has no query. A request that its client has given up has the status 499. Version 0.4 reads up to the second `|`.
-const LOG_FORMAT: &str = "$@_to|$upstream_status |$upstream_header_time|$upstream_response_time|$status|$proxy_host|$request_method $@_path";
+/// Fields of baton's log, with `@` for the beginning of the group's variables. The path has no query. A request that its client has given up has the status 499. Version 0.4 reads up to the second `|`,
+/// and 0.5 skips the fourth field, which also tells whether the answer sets a cookie, and who has answered a visit.
+const LOG_FORMAT: &str = "$@_to|$upstream_status |$upstream_header_time|$upstream_response_time;$@_sets;$@_visited|$status|$proxy_host|$request_method $@_path";
 
 /// Header that the include for a whole location sets.
 pub(super) struct Header {
@@ -259,6 +260,8 @@ impl Files<'_> {
         let mut text = format!(
             "{HEAD}log_format {name} '{fields}';\n\
              map $http_user_agent ${name}_to {{ default $upstream_addr; baton-visit -; }}\n\
+             map $http_user_agent ${name}_visited {{ default ''; baton-visit $upstream_addr; }}\n\
+             map $upstream_http_set_cookie ${name}_sets {{ default cookie; '' ''; }}\n\
              map $request_uri ${name}_path {{ default ''; '~^(?<baton_path>[^?;#]{{0,100}})' $baton_path; }}\n\
              map $http_upgrade ${name}_upgrade {{ default ''; {protocols} upgrade; }}\n\
              map $http_host ${name}_port {{ default ''; '~(?<baton_port>:[0-9]+)$' $baton_port; }}\n"

@@ -8,6 +8,7 @@ use std::time::Instant;
 use baton_protocol::agent::balancer::{OF_NGINX, Server, Weighting};
 use baton_protocol::agent::remark::Remark;
 use baton_protocol::agent::requests::{Details, RequestCount};
+use baton_protocol::agent::routes::{RouteCount, RouteTable};
 use baton_protocol::agent::visit::Site;
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::ServerName;
@@ -16,7 +17,6 @@ use super::contract::Sources;
 use super::files::{Files, Places, Servers, agent_in, servers_in};
 use super::layout::Layout;
 use super::log::Log;
-use super::paths::FailingPaths;
 use super::probe::Lanes;
 use super::program::{self, Program};
 use super::review::Review;
@@ -26,6 +26,7 @@ use crate::backlog::Backlog;
 use crate::configuration::lookup;
 use crate::configuration::mandate::Mandate;
 use crate::domains::own_lines;
+use crate::stalled::Connections;
 use baton_files::file;
 use baton_host::config::BalancerKind;
 use baton_host::nginx::own_lines::OwnLines;
@@ -49,6 +50,7 @@ pub(super) struct Group {
     own: OwnLines,
     pub(super) remarks: Vec<Remark>,
     log: Log,
+    routes: RouteTable<()>,
     requests: Option<BTreeMap<ServerName, Requests>>,
 }
 
@@ -56,7 +58,9 @@ pub(super) struct Group {
 #[derive(Default)]
 struct Requests {
     ended: RequestCount,
-    paths: FailingPaths,
+    /// Requests of the last look.
+    routes: Vec<RouteCount>,
+    stalled: Option<u32>,
     open: Backlog,
 }
 
@@ -87,6 +91,7 @@ impl Group {
             own: OwnLines::default(),
             remarks: Vec::new(),
             log: Log::default(),
+            routes: RouteTable::default(),
             requests: None,
         }
     }
@@ -137,20 +142,26 @@ impl Group {
     }
 
     /// Counts the requests that have ended. `open` has the connections to each address, if they were counted anew.
-    pub(super) fn count(&mut self, open: Option<&BTreeMap<SocketAddr, u64>>) {
+    pub(super) fn count(&mut self, open: Option<&Connections>) {
         let upstream = self.layout.upstream.as_deref().unwrap_or_default();
-        let Some(new) =
+        let Some(mut new) =
             self.log.read(&self.places.log, upstream).ok().filter(|_| self.layout.is_logged)
         else {
             self.requests = None;
             return;
         };
         let (mut earlier, now) = (self.requests.take().unwrap_or_default(), Instant::now());
+        let servers = new.len();
         let sum = |(name, (at, _)): (&ServerName, &(SocketAddr, _))| {
-            let (mut requests, new) = (earlier.remove(name).unwrap_or_default(), new.get(at));
-            requests.ended += new.map(|it| it.count).unwrap_or_default();
-            requests.paths.add(now, new.map_or(&[], |it| &it.failed));
-            open.inspect(|it| requests.open.observe(now, it.get(at).copied().unwrap_or(0)));
+            let (mut requests, new) =
+                (earlier.remove(name).unwrap_or_default(), new.remove(at).unwrap_or_default());
+            requests.ended += new.count;
+            requests.routes = self.routes.summarize(new.routes, servers);
+            if let Some(Connections { open, stalled }) = open {
+                requests.open.observe(now, open.get(at).copied().unwrap_or(0));
+                requests.stalled =
+                    stalled.as_ref().map(|counts| counts.get(at).copied().unwrap_or(0));
+            }
             (name.clone(), requests)
         };
         self.requests = Some(self.loaded.iter().map(sum).collect());
@@ -312,7 +323,10 @@ impl Group {
                 it.ended + Details { lingering: it.open.grown, ..Details::default() }.into()
             });
             server.requests = self.requests.as_ref().map(|_| count.unwrap_or_default());
-            server.failing_paths = own.map(|it| it.paths.most()).unwrap_or_default();
+            (server.routes, server.stalled) = (
+                own.map(|requests| requests.routes.clone()),
+                own.and_then(|requests| requests.stalled),
+            );
             if let Some(method) = &self.layout.method {
                 server.weighting = Weighting::Ignored { algorithm: format!("{OF_NGINX}{method}") };
             }

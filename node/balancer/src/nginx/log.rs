@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use baton_protocol::agent::requests::{Details, RequestCount};
+use baton_protocol::agent::routes::{self, Outcome};
 use rustix::fs::{Mode, OFlags};
 
 use super::contract::OTHER_RELEASE;
@@ -17,14 +18,16 @@ use super::contract::OTHER_RELEASE;
 const BYTES_MAX: u64 = 1024 * 1024;
 
 /// Bytes that one look reads: about 100,000 requests.
-const READ_BYTES_MAX: u64 = 8 * BYTES_MAX;
+pub(super) const READ_BYTES_MAX: u64 = 8 * BYTES_MAX;
+
+/// Seconds after which a client that leaves has waited in vain. Browsers cancel many requests sooner.
+const HANGS_AFTER: f64 = 1.0;
 
 /// Requests of one server that have ended.
 #[derive(Debug, Default)]
 pub(super) struct Ended {
     pub(super) count: RequestCount,
-    /// Method and path of each that has failed, or got no answer.
-    pub(super) failed: Vec<String>,
+    pub(super) routes: BTreeMap<(String, Outcome), u32>,
 }
 
 /// Reader of one log.
@@ -41,13 +44,8 @@ impl Log {
         path: &Path,
         upstream: &str,
     ) -> io::Result<BTreeMap<SocketAddr, Ended>> {
-        // nginx's user may own the directory.
-        let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let mut file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+        let mut file = open(path)?;
         let about = file.metadata()?;
-        if !about.is_file() || about.nlink() != 1 {
-            return Err(io::Error::other("it is no plain file"));
-        }
         let start = match self.position {
             None => about.len(),
             Some((inode, counted)) if inode == about.ino() && counted <= about.len() => counted,
@@ -64,17 +62,34 @@ impl Log {
     }
 }
 
+pub(super) fn open(path: &Path) -> io::Result<File> {
+    // nginx's user may own the directory.
+    let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    let about = file.metadata()?;
+    if !about.is_file() || about.nlink() != 1 {
+        return Err(io::Error::other("it is no plain file"));
+    }
+    Ok(file)
+}
+
+pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(' ').filter(|it| *it != ":").map(|it| it.trim_end_matches(','))
+}
+
 /// Counts lines such as `10.0.0.1:80, 10.0.0.2:80|502, 200 |-, 0.1|0.1, 0.2|200|shop|GET /`. Each attempt counts for its server. One that
 /// the client has given up has no status. The log has the requests of all upstreams, and those may share their servers.
 pub(super) fn counts(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, Ended> {
-    fn items(list: &str) -> impl Iterator<Item = &str> {
-        list.split(' ').filter(|it| *it != ":").map(|it| it.trim_end_matches(','))
-    }
     let mut counts = BTreeMap::<_, Ended>::new();
     for line in lines.lines() {
         let mut fields = line.splitn(7, '|');
-        let [addresses, statuses, times, _, own, last, request] =
+        let [addresses, statuses, times, further, own, last, request] =
             [(); 7].map(|()| fields.next().unwrap_or_default());
+        let (lengths, marks) = further.split_once(';').unwrap_or((further, ""));
+        let has_waited = || {
+            items(lengths)
+                .any(|length| length.parse().is_ok_and(|seconds: f64| seconds >= HANGS_AFTER))
+        };
         // A colon separates the upstreams of a request that nginx has redirected. It names only that of the last location.
         let is_other_release =
             last.starts_with(OTHER_RELEASE) && last.ends_with(&format!("-of-{upstream}"));
@@ -110,9 +125,16 @@ pub(super) fn counts(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, Ended>
             };
             let ended = counts.entry(address).or_default();
             ended.count += count;
-            ended
-                .failed
-                .extend((count.served == 0 && !request.is_empty()).then(|| request.to_owned()));
+            let outcome = match status.parse::<u16>() {
+                Ok(status @ 400..) => Outcome::Error(status),
+                Ok(_) if count.details.redirected > 0 && marks.starts_with("cookie") => {
+                    Outcome::CookieRedirect
+                }
+                Ok(_) => Outcome::Served,
+                Err(_) if has_waited() => Outcome::Hung,
+                Err(_) => continue,
+            };
+            *ended.routes.entry((routes::fold(request), outcome)).or_default() += 1;
         }
     }
     counts

@@ -3,7 +3,7 @@
 //!
 //! * `blocks`: what the blocks of a configuration inherit; `layout`: what it does with one group; `entrance`: where its users come in
 //! * `site_logs`: where requests are counted; `review`: lines that work against baton; `takeover`: upstreams of other people
-//! * `files`, `site`, `contract`, `behind`: texts that baton writes; `log`: nginx's counts; `errors`: its error logs; `paths`: the requests that fail most
+//! * `files`, `site`, `contract`, `behind`: texts that baton writes; `log`: nginx's counts; `errors`: its error logs; `visit_log`: who has answered a visit
 //! * `probe`: questions to the servers; `steering`: the node's loop; `group`: its state for one group; `apply`: the command
 
 mod apply;
@@ -16,7 +16,6 @@ mod files;
 mod group;
 mod layout;
 mod log;
-mod paths;
 mod probe;
 mod review;
 mod site;
@@ -25,6 +24,7 @@ mod steering;
 mod takeover;
 #[cfg(test)]
 mod tests;
+mod visit_log;
 
 use baton_host::nginx::{program, syntax, workers};
 
@@ -35,3 +35,4 @@ pub use errors::{ErrorLine, ErrorLogs};
 pub(crate) use files::Shares;
 pub use site::{Survey, has_http2_directive, preview};
 pub use steering::Steering;
+pub use visit_log::VisitLog;

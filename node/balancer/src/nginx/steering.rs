@@ -16,8 +16,9 @@ use super::syntax::Texts;
 use super::workers::{Held, Workers};
 use crate::configuration::mandate;
 use crate::configuration::relist::Relisting;
+use crate::stalled::Connections;
 use crate::{Balancer, Sight};
-use baton_host::{shutdown, tcp_table};
+use baton_host::shutdown;
 
 /// Pause after a test or a reload has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
@@ -89,12 +90,9 @@ impl Steering {
     }
 
     /// Counts the connections of this machine to each address, if that is due.
-    fn connections(&mut self) -> Option<BTreeMap<SocketAddr, u64>> {
+    fn connections(&mut self) -> Option<Connections> {
         let began = Some(Instant::now()).filter(|it| *it >= self.count_from)?;
-        let mut counts = BTreeMap::new();
-        for connection in tcp_table::connections(std::process::id()).ok()? {
-            *counts.entry(connection.peer).or_default() += 1;
-        }
+        let counts = Connections::count().ok()?;
         self.count_from = began + (began.elapsed() * COUNT_PAUSE_FACTOR).max(COUNT_EVERY);
         Some(counts)
     }

@@ -288,17 +288,28 @@ fn a_stream_is_quick_and_304_is_no_redirect() {
     let lines = [
         "101 |0.015|600.0|101|x|GET /chat",
         "304 |0.015|0.015|304|x|GET /",
-        "302 |4.095|4.095|302|x|GET /",
+        "302 |4.095|4.095;cookie;|302|x|GET /",
         "500 |0.1|0.1|500|x|POST /a|b",
+        "- |-|0.2;;|499|x|GET /search",
+        "- |-|30.0;;|499|x|GET /item/7",
     ];
     let mut counts =
         log::counts(&String::from_iter(lines.map(|it| format!("10.0.0.1:80|{it}\n"))), "x");
-    let log::Ended { count, failed } = counts.pop_first().unwrap().1;
+    let log::Ended { count, routes } = counts.pop_first().unwrap().1;
     assert_eq!(
         (count.details.slow, count.details.redirected, count.typical_milliseconds()),
         (1, 1, Some(101))
     );
-    assert_eq!(failed, ["POST /a|b"]);
+    assert_eq!(
+        Vec::from_iter(routes.keys().map(|(route, outcome)| format!("{route} {outcome:?}"))),
+        [
+            "GET / Served",
+            "GET / CookieRedirect",
+            "GET /chat Served",
+            "GET /item/:id Hung",
+            "POST /:id Error(500)"
+        ]
+    );
 }
 
 #[test]

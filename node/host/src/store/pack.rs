@@ -232,6 +232,10 @@ impl Store {
             is_grpc: manifest
                 .service()
                 .is_some_and(|spec| matches!(spec.ready.probe, Probe::Grpc(_))),
+            intended: manifest
+                .service()
+                .map(|spec| spec.ready.intended.clone())
+                .unwrap_or_default(),
             closed: manifest.service().map(|spec| spec.site.closed.clone()).unwrap_or_default(),
             has_assets: manifest.service().is_some_and(|spec| !spec.assets.is_empty()),
             tasks: manifest.service().map(ServiceSpec::titles).unwrap_or_default(),

@@ -37,7 +37,8 @@ impl<S: Supervisor> Service<S> {
         self.tell_later(async move {
             let (mut tour, began) = (Tour::default(), since_1970());
             if let Some((authority, question)) = way {
-                let visitor = Visitor { authority, question, user, within: order.within };
+                let visitor =
+                    Visitor { authority, question, site: order.site, user, within: order.within };
                 tour.stops = visitor.visit(&order.pages).await;
             }
             if !tour.broken_pages().is_empty() {

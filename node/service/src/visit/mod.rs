@@ -1,13 +1,14 @@
-//! Requests of a visit: pages, and the files that they name. It connects to one address only, sends only `GET` and no cookie, and
+//! Requests of a visit: pages, and the files that they name. It connects to one address only, sends only `GET`, keeps its cookies, and
 //! follows no link. `protocol` judges the result.
 
+mod cookies;
 mod html;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-use baton_protocol::agent::visit::{Answer, Kind, Stop};
+use baton_protocol::agent::visit::{Answer, Kind, Site, Stop};
 use baton_protocol::baton_toml::question::HttpQuestion;
 use baton_protocol::limits::PAGE_BYTES_MAX;
 use baton_protocol::text;
@@ -19,6 +20,7 @@ use url::{Position, Url};
 
 use crate::probe::http;
 use baton_host::user::ProcessUser;
+use cookies::Cookies;
 
 /// Value of `User-Agent`.
 const AGENT: &str = "baton-visit";
@@ -46,6 +48,8 @@ pub struct Visitor {
     pub authority: String,
     /// Way there, and headers. Only `host` and `x-forwarded-proto` are sent.
     pub question: HttpQuestion,
+    /// Site whose balancer the visitor stands in for, if it asks an instance.
+    pub site: Option<Site>,
     /// User whose unix socket may be used.
     pub user: Option<ProcessUser>,
     /// Time limit for an answer, with its redirects. The files get twice as much together, and later ones are left out.
@@ -53,28 +57,53 @@ pub struct Visitor {
 }
 
 /// End of the requests for one path.
-struct Fetched {
-    stop: Stop,
+pub struct Fetched {
+    /// Result.
+    pub stop: Stop,
     /// Address and beginning of a page of HTML.
     html: Option<(Url, Vec<u8>)>,
+    cookies: Cookies,
 }
 
 impl Visitor {
     /// Asks for the pages one after the other, and then for their files. A page without an answer ends the visit.
     pub async fn visit(&self, pages: &[String]) -> Vec<Stop> {
-        let (mut stops, mut files) = (Vec::new(), Vec::<(Kind, Url)>::new());
+        let mut fetched = Vec::<Fetched>::new();
         for path in pages {
-            let Fetched { stop, html } = match self.address_of(path) {
-                Ok(url) => self.fetch(Kind::Page, path.clone(), url).await,
-                Err(error) => {
-                    let answer = Answer::Silence(format!("the name of the site: {error}"));
-                    let (path, kind) = (path.clone(), Kind::Page);
-                    Fetched {
-                        stop: Stop { path, kind, answer, led_to: None, has_validator: false },
-                        html: None,
-                    }
+            if fetched.last().is_some_and(|last| matches!(last.stop.answer, Answer::Silence(_))) {
+                break;
+            }
+            fetched.push(self.open(Kind::Page, path).await);
+        }
+        self.with_files(fetched).await
+    }
+
+    /// Asks for one path, as a new visitor.
+    pub async fn open(&self, kind: Kind, path: &str) -> Fetched {
+        let cookies = Cookies::default();
+        match self.address_of(path) {
+            Ok(url) => self.fetch(kind, path.to_owned(), url, cookies).await,
+            Err(error) => {
+                let answer = Answer::Silence(format!("the name of the site: {error}"));
+                Fetched {
+                    stop: Stop {
+                        path: path.to_owned(),
+                        kind,
+                        answer,
+                        led_to: None,
+                        has_validator: false,
+                    },
+                    html: None,
+                    cookies,
                 }
-            };
+            }
+        }
+    }
+
+    /// Asks for the files of pages, and returns both.
+    pub async fn with_files(&self, pages: Vec<Fetched>) -> Vec<Stop> {
+        let (mut stops, mut files) = (Vec::new(), Vec::<(Kind, Url, Cookies)>::new());
+        for Fetched { stop, html, cookies } in pages {
             let is_silent = matches!(stop.answer, Answer::Silence(_));
             stops.push(stop);
             if is_silent {
@@ -87,15 +116,15 @@ impl Visitor {
                 if alike.count() < most
                     && self.is_own(&url)
                     && url.path().len() <= PAGE_BYTES_MAX
-                    && files.iter().all(|(_, known)| known.path() != url.path())
+                    && files.iter().all(|(_, known, _)| known.path() != url.path())
                 {
-                    files.push((kind, url));
+                    files.push((kind, url, cookies.clone()));
                 }
             }
         }
-        files.sort_by_key(|(kind, _)| *kind);
+        files.sort_by_key(|(kind, ..)| *kind);
         let asked = futures::stream::iter(files)
-            .map(|(kind, url)| self.fetch(kind, url.path().to_owned(), url))
+            .map(|(kind, url, cookies)| self.fetch(kind, url.path().to_owned(), url, cookies))
             .buffered(AT_ONCE_MAX)
             .take_until(sleep(self.within * 2));
         stops.extend(asked.map(|it| it.stop).collect::<Vec<_>>().await);
@@ -119,16 +148,17 @@ impl Visitor {
             && (is_of_site || url.authority() == self.authority)
     }
 
-    async fn fetch(&self, kind: Kind, path: String, mut url: Url) -> Fetched {
+    async fn fetch(&self, kind: Kind, path: String, mut url: Url, mut cookies: Cookies) -> Fetched {
         let (until, mut asked, mut html) = (Instant::now() + self.within, Vec::new(), None);
-        let (mut has_validator, mut led_to, mut sets_cookie) = (false, None, false);
+        let (mut has_validator, mut led_to) = (false, None);
         let answer = loop {
-            let (response, _connection) = match timeout_at(until, self.send(kind, &url)).await {
-                Ok(Ok(answered)) => answered,
-                Ok(Err(why)) => break Answer::Silence(why),
-                Err(_) => break Answer::Silence(format!("not within {:?}", self.within)),
-            };
-            asked.push(target(&url).to_owned());
+            let (response, _connection) =
+                match timeout_at(until, self.send(kind, &url, &cookies)).await {
+                    Ok(Ok(answered)) => answered,
+                    Ok(Err(why)) => break Answer::Silence(why),
+                    Err(_) => break Answer::Silence(format!("not within {:?}", self.within)),
+                };
+            asked.push((target(&url).to_owned(), cookies.clone()));
             let (head, body) = response.into_parts();
             let header =
                 |name| head.headers.get(name).map(|it| String::from_utf8_lossy(it.as_bytes()));
@@ -136,7 +166,11 @@ impl Visitor {
             let next = header("location").filter(|_| head.status.is_redirection());
             let next = next.and_then(|it| url.join(&it).ok());
             led_to = next.as_ref().map(|it| text::shorten(it.path(), PAGE_BYTES_MAX)).or(led_to);
-            sets_cookie |= header("set-cookie").is_some();
+            head.headers
+                .get_all("set-cookie")
+                .iter()
+                .filter_map(|line| line.to_str().ok())
+                .for_each(|line| cookies.set(line));
             let Some(next) = next.filter(|it| self.is_own(it)) else {
                 let is_html =
                     header("content-type").is_some_and(|it| it.to_lowercase().contains("html"));
@@ -149,31 +183,50 @@ impl Visitor {
                 html = is_page.then_some((url, bytes));
                 break Answer::Status(head.status.as_u16());
             };
-            let is_again = asked.iter().any(|it| it == target(&next));
-            // A service that wants HTTPS may learn of it by another header than the one that is sent.
+            let is_again =
+                asked.iter().any(|(path, sent)| path == target(&next) && *sent == cookies)
+                    || asked.len() > REDIRECTS_MAX;
+            // Unless its headers are known, the balancer may tell of HTTPS by another one. The real site then decides.
+            let is_exact = self.site.as_ref().is_some_and(|site| {
+                site.is_https && site.headers.contains_key("x-forwarded-proto")
+            });
             let is_upgrade = header("location")
                 .is_some_and(|it| it.to_lowercase().starts_with("https:"))
                 && !self.question.has_tls
-                && (is_again || url.scheme() == "http");
+                && ((is_again && !is_exact) || url.scheme() == "http");
             if is_upgrade {
+                led_to.take_if(|_| url.scheme() == "https");
                 break Answer::Status(head.status.as_u16());
             }
-            // A browser would come back with the cookie. If that does not help, the error guard sees the redirects.
-            if is_again && sets_cookie {
-                led_to = None;
-                break Answer::Status(head.status.as_u16());
-            }
-            if is_again || asked.len() > REDIRECTS_MAX {
+            if is_again {
                 break Answer::Loop;
             }
             url = next;
         };
-        Fetched { stop: Stop { path, kind, answer, led_to, has_validator }, html }
+        Fetched { stop: Stop { path, kind, answer, led_to, has_validator }, html, cookies }
     }
 
-    async fn send(&self, kind: Kind, url: &Url) -> Result<http::Answered, String> {
+    async fn send(
+        &self,
+        kind: Kind,
+        url: &Url,
+        cookies: &Cookies,
+    ) -> Result<http::Answered, String> {
         let mut question = self.question.clone();
         question.headers.retain(|name, _| matches!(name.as_str(), "host" | "x-forwarded-proto"));
+        if let Some(site) = &self.site {
+            let host = question.headers.get("host").unwrap_or(&self.authority).clone();
+            let usual = [
+                ("x-forwarded-for", "127.0.0.1"),
+                ("x-real-ip", "127.0.0.1"),
+                ("x-forwarded-host", &host),
+            ];
+            let own = site.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+            for (name, value) in usual.into_iter().chain(own) {
+                question.headers.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+            }
+        }
+        question.headers.extend(cookies.header().map(|value| ("cookie".to_owned(), value)));
         let accept = if kind == Kind::Page { "text/html,*/*;q=0.8" } else { "*/*" };
         let own = [("user-agent", AGENT), ("accept", accept)];
         question.headers.extend(own.map(|(name, value)| (name.to_owned(), value.to_owned())));

@@ -38,7 +38,8 @@ async fn visit(answer: fn(&str) -> String) -> (Vec<String>, Vec<String>) {
     let headers = [("host", "shop.example"), ("cookie", "admin=1")];
     let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let question = HttpQuestion { headers, ..HttpQuestion::default() };
-    let visitor = Visitor { authority, question, user: None, within: Duration::from_secs(60) };
+    let visitor =
+        Visitor { authority, question, site: None, user: None, within: Duration::from_secs(60) };
     let stops = visitor.visit(&["/".to_owned()]).await;
     (stops.iter().map(ToString::to_string).collect(), requests.lock().unwrap().clone())
 }
@@ -52,7 +53,7 @@ fn redirect(to: &str) -> String {
 }
 
 #[tokio::test]
-async fn only_the_files_of_the_same_site_are_asked_for_and_without_cookies() {
+async fn only_the_files_of_the_same_site_are_asked_for_and_with_its_own_cookies() {
     let (found, requests) = visit(|path| match path {
         "/" => redirect("http://shop.example/en/home\r\nset-cookie: a=b"),
         "/en/home" => page(
@@ -75,19 +76,20 @@ async fn only_the_files_of_the_same_site_are_asked_for_and_without_cookies() {
     assert_eq!((found, requests.len()), (wanted.map(String::from).to_vec(), 5));
     for request in requests {
         assert!(request.starts_with("GET ") && request.contains("host: shop.example\r\n"));
-        assert!(request.contains("user-agent: baton-visit") && !request.contains("cookie"));
+        assert!(request.contains("user-agent: baton-visit") && !request.contains("admin"));
+        assert_eq!(request.contains("cookie: a=b"), !request.starts_with("GET / "));
     }
 }
 
 #[tokio::test]
-async fn a_redirect_to_https_to_another_host_or_with_a_cookie_is_no_loop() {
+async fn a_redirect_to_https_or_to_another_host_is_no_loop() {
     assert_eq!(visit(|_| redirect("/")).await.0, ["/ redirects in a loop"]);
     assert_eq!(visit(|it| redirect(&format!("{it}a"))).await.0, ["/ redirects in a loop"]);
-    for answer in [
-        |_: &str| redirect("https://shop.example/"),
-        |_: &str| redirect("//sso.example/"),
-        |_: &str| redirect("/\r\nset-cookie: a=b"),
-    ] {
+    let (found, requests) = visit(|_| redirect("/\r\nset-cookie: a=b")).await;
+    assert_eq!((found.concat().as_str(), requests.len()), ("/ redirects in a loop", 2));
+    for answer in
+        [|_: &str| redirect("https://shop.example/"), |_: &str| redirect("//sso.example/")]
+    {
         let (found, requests) = visit(answer).await;
         assert_eq!((found, requests.len()), (vec!["/ answers 302".to_owned()], 1));
     }

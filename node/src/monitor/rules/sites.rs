@@ -22,7 +22,8 @@ pub fn of_group(group: &GroupView, record: &SiteRecord) -> Vec<Finding> {
     let finding = |view: &SiteView| {
         let (address, has_domain) =
             (view.address.as_ref()?, !group.settings.domains.names.is_empty());
-        let refusal = view.status.filter(|status| usual.is_refusal(*status, has_domain));
+        let refusal =
+            view.status.filter(|status| !view.is_intended && usual.is_refusal(*status, has_domain));
         let (problem, hint) = match (&view.problem, refusal) {
             (Some(problem), _) => (problem.clone(), "for the cause"),
             (None, Some(status @ (400 | 421))) => (
@@ -30,8 +31,8 @@ pub fn of_group(group: &GroupView, record: &SiteRecord) -> Vec<Finding> {
                 "the service may have to allow that name, as in ALLOWED_HOSTS. For the cause",
             ),
             (None, Some(status)) => (
-                format!("{address} answers {status}, and has worked with this release"),
-                "if that is meant, the next release ends this problem. For the cause",
+                format!("{address} answers {status}, and has worked before"),
+                "if that is meant, name it in `intended` under [ready], and deploy. For the cause",
             ),
             (None, None) => (view.broken_file.clone()?, "for the cause"),
         };

@@ -51,9 +51,10 @@ impl Visits {
             };
             let mut schedule = earlier.remove(&group.name).unwrap_or_default();
             if schedule.front != front {
-                // A rollout has its own visits, so the regular one waits for its end, or for one pause.
+                // A rollout has its own visits, so the regular one waits for its end, or for two pauses.
                 let has_begun = schedule.front.last_end.is_some() && front.last_end.is_none();
-                (schedule.front, schedule.visited_at) = (front, has_begun.then(Instant::now));
+                (schedule.front, schedule.visited_at) =
+                    (front, has_begun.then(|| Instant::now() + schedule.streak.pause(false)));
                 if !has_begun {
                     schedule.streak = Streak::default();
                 }
@@ -99,8 +100,15 @@ impl Visits {
         }
         for (group, views) in join_all(visits).await {
             let record = survey.sites.entry(group.name.clone()).or_default();
-            let mut usual =
-                UsualStatus(record.usual_status.filter(|_| record.version == group.version));
+            // A deployment does not make an earlier refusal usual.
+            let was_refused = record
+                .views
+                .iter()
+                .filter_map(|view| view.status)
+                .any(|status| UsualStatus(record.usual_status).is_refusal(status, false));
+            let mut usual = UsualStatus(
+                record.usual_status.filter(|_| was_refused || record.version == group.version),
+            );
             views.iter().filter_map(|view| view.status).for_each(|status| usual.observe(status));
             (record.views, record.usual_status, record.version) =
                 (views, usual.0, group.version.clone());

@@ -106,6 +106,7 @@ fn error_guard(view: &RolloutView) -> Markup {
             @if let Some((tone, label)) = judgment { span.badge.(tone) { (label) } " " }
             (with_commands(view.suspicion.as_ref().unwrap_or(&guard.text)))
         }
+        @for remark in &guard.remarks { p { (remark) } }
     }
 }
 

@@ -8,6 +8,7 @@
 
 use core::net::IpAddr;
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use super::assignment::HeldPermit;
 use super::instance::Instance;
@@ -105,6 +106,10 @@ pub(super) struct Visits {
     redirects_since: Option<RolloutId>,
     /// Pages that were out of order when this server arrived in the last rollout. They say nothing about another server.
     broken_on_arrival: Vec<String>,
+    /// Files that the instances need not have.
+    served_by_site: BTreeSet<String>,
+    is_on: bool,
+    lacks_page: bool,
 }
 
 impl Visitor {
@@ -226,6 +231,7 @@ impl ServiceController {
 
     /// Visits a new instance that is ready, and again after a failure.
     pub(super) fn follow_visit(&mut self, at: Context<'_>) {
+        self.visits.is_on = self.pages(at.library).is_some();
         let Some(new) = self.newcomer().filter(|it| it.ready_since().is_some()) else { return };
         let is_due = match new.visitor.trial {
             Trial::Open => true,
@@ -236,6 +242,7 @@ impl ServiceController {
         match self.pages(at.library) {
             Some(pages) if is_due => self.order_visit(at.now, slot, pages, Purpose::Trial),
             None if is_due && is_known => {
+                self.visits.lacks_page = self.assignment.visit != VisitRule::Off;
                 self.instance_in(slot).visitor.trial = Trial::Passed(Instant::ZERO);
             }
             _ => {}
@@ -292,7 +299,13 @@ impl ServiceController {
         let named = instance.spec(at.library).and_then(|it| it.ready.pages.as_deref());
         let has_balancer = self.assignment.watched;
         let comparison = Comparison { before, named: named.unwrap_or_default(), has_balancer };
-        let mut verdict = comparison.judge(tour);
+        let intended = instance.spec(at.library).map(|spec| &spec.ready.intended);
+        let mut judged = tour.clone();
+        judged.stops.retain(|stop| {
+            !self.visits.served_by_site.contains(&stop.path)
+                && !intended.is_some_and(|intended| stop.is_intended(intended))
+        });
+        let mut verdict = comparison.judge(&judged);
         if let Some(spec) = instance.spec(at.library)
             && self.assignment.mixes_files
             && spec.assets.is_empty()
@@ -304,6 +317,7 @@ impl ServiceController {
             self.visits.warnings = self.assignment.last_rollout.map(|it| (it, warnings));
             self.visits.redirects_since =
                 self.assignment.last_rollout.filter(|_| verdict.redirects_more);
+            self.visits.lacks_page = tour.front_page().is_none_or(|status| status == 429);
             self.visits.broken_on_arrival = tour.broken_pages();
             return Trial::Passed(if permit.is_some() { at.now } else { Instant::ZERO });
         }
@@ -326,7 +340,7 @@ impl ServiceController {
                 let reason = format!("{}\n{}", told(&verdict.faults).join("; "), tour.output);
                 let (reason, tried) = (reason.trim_end(), at.now.since(since).as_secs());
                 let reason = format!(
-                    "{reason}\nbaton has tried for {tried} s. If this answer is intended: --no-error-guard"
+                    "{reason}\nbaton has tried for {tried} s. If this answer is meant, name it in `intended` under [ready], or use --no-error-guard"
                 );
                 Trial::Failed(text::shorten(&reason, REASON_BYTES_MAX))
             }
@@ -367,7 +381,8 @@ impl ServiceController {
                     )
                 });
             }
-            (_, None) => {}
+            (VisitWord::ServedBySite(files), _) => self.visits.served_by_site = files,
+            (VisitWord::RealSite(_), _) | (_, None) => {}
         }
         self.advance(at);
     }
@@ -375,17 +390,23 @@ impl ServiceController {
     /// Forgets what the visits of an earlier rollout have found.
     pub(super) fn forget_visits(&mut self) {
         self.visits.broken_on_arrival.clear();
+        self.visits.served_by_site.clear();
         (self.visits.second_look, self.visits.warnings) = (None, None);
     }
 
     pub(super) fn visit_report(&self) -> VisitReport {
         let new = self.newcomer().map(|it| &it.visitor);
-        let doubted = match new.map(|it| &it.trial) {
-            Some(Trial::Doubted { verdict, .. }) => verdict.doubted.clone(),
-            _ => Vec::new(),
+        let (doubted, missing_files) = match new.map(|it| &it.trial) {
+            Some(Trial::Doubted { verdict, .. }) => {
+                (verdict.doubted.clone(), verdict.missing_files.clone())
+            }
+            _ => Default::default(),
         };
         VisitReport {
             doubted,
+            missing_files,
+            is_on: self.visits.is_on,
+            lacks_page: self.visits.lacks_page,
             second_look: self.visits.second_look.clone(),
             warnings: self.visits.warnings.clone().filter(|(_, all)| !all.is_empty()),
             redirects_since: self.visits.redirects_since,

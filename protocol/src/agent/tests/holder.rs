@@ -48,6 +48,7 @@ pub(super) fn signed(sequence: u64) -> SignedHeader {
         ready_path: None,
         is_grpc: false,
         closed: Vec::new(),
+        intended: Default::default(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,

@@ -1,17 +1,21 @@
 //! Visit: a node asks an instance for the pages that users would ask for, before any of them does (rule Visit of `docs/safety.md`).
 //!
 //! The runtime makes the requests, and returns a [`Tour`]. [`verdict`] compares it with that of the old instance. The controller of
-//! the service orders the visits, and the leader says whether other servers fail, too.
+//! the service orders the visits, and the leader says whether other servers fail, too. [`real_site`] asks through the balancer.
 
+pub mod real_site;
 pub mod verdict;
 
 use core::fmt;
 use core::net::IpAddr;
 use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::{Field, Variant};
 use crate::id::{RolloutId, Round};
+use real_site::SiteOrder;
 
 /// Page that each visit asks for first, unless the site has another one.
 pub const FRONT_PAGE: &str = "/";
@@ -29,6 +33,9 @@ pub struct Site {
     pub is_https: bool,
     /// Path that the service gets for the front page, if the site leads only a part of its paths there.
     pub front_page: Option<String>,
+    /// Headers that nginx is seen to add, without any that could be secret.
+    #[serde(with = "Field::<6>")]
+    pub headers: BTreeMap<String, String>,
 }
 
 /// Weight of the visit in a rollout.
@@ -96,7 +103,7 @@ pub enum Kind {
 /// End of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// Status code. A redirect is one that leaves the site, leads to HTTPS, or may need the cookie that it sets.
+    /// Status code. A redirect is one that leaves the site, or leads to HTTPS.
     Status(u16),
     /// A page has come in place of a file, as from a service that answers all unknown paths with its first page.
     Page,
@@ -117,6 +124,10 @@ pub enum VisitWord {
     Own,
     /// A balancer on another machine, which this text names, cannot connect to the new instance.
     Unreached(String),
+    /// The real site serves these files without the group.
+    ServedBySite(#[serde(with = "Variant::<6>")] BTreeSet<String>),
+    /// The node beside a balancer is to visit the real site.
+    RealSite(#[serde(with = "Variant::<6>")] SiteOrder),
 }
 
 /// Facts from the visits of one service.
@@ -134,6 +145,15 @@ pub struct VisitReport {
     pub local_address: Option<IpAddr>,
     /// Whether the instance counts as not ready for that reason.
     pub is_unreached: bool,
+    /// Whether the release under way may be visited.
+    #[serde(with = "Field::<6>")]
+    pub is_on: bool,
+    /// Whether the last new instance has got users although no visit has reached a page there.
+    #[serde(with = "Field::<6>")]
+    pub lacks_page: bool,
+    /// Files for whose lack the new instance gets no users.
+    #[serde(with = "Field::<6>")]
+    pub missing_files: Vec<String>,
 }
 
 impl Site {

@@ -1,6 +1,8 @@
 //! Verdict on a visit: only a change for the worse fails a release.
 
 use super::{Answer, Kind, Stop, Tour};
+use crate::baton_toml::intended::Intended;
+use crate::monitor::problems::UsualStatus;
 
 /// Findings of one visit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -9,6 +11,8 @@ pub struct Verdict {
     pub faults: Vec<String>,
     /// Pages among them, if all are pages whose failure another server may share.
     pub doubted: Vec<String>,
+    /// Files among them.
+    pub missing_files: Vec<String>,
     /// Other findings.
     pub warnings: Vec<String>,
     /// Whether users will rightly get more answers from 300 to 399.
@@ -40,6 +44,9 @@ impl Comparison<'_> {
                 Some(Finding::Fault(fault)) => {
                     verdict.faults.push(fault);
                     verdict.doubted.push(stop.path.clone());
+                    verdict
+                        .missing_files
+                        .extend((stop.kind != Kind::Page).then(|| stop.path.clone()));
                     may_be_shared &= stop.kind == Kind::Page && stop.answer.is_broken();
                 }
                 Some(Finding::Warning(warning)) => verdict.warnings.push(warning),
@@ -118,14 +125,71 @@ impl Comparison<'_> {
         let mut beside = self.before.into_iter().flat_map(|it| &it.stops).filter(|it| {
             it.kind != Kind::Page && first_directory(&it.path) == first_directory(&stop.path)
         });
-        let is_missing = !matches!(stop.answer, Answer::Status(401 | 403 | 429));
         match beside.any(|it| matches!(it.answer, Answer::Status(200..300))) {
-            true if stop.kind != Kind::Image && is_missing => {
-                Some(Finding::Fault(stop.to_string()))
-            }
+            true if stop.is_missing_file() => Some(Finding::Fault(stop.to_string())),
             false if self.has_balancer => None,
             _ => Some(Finding::Warning(stop.to_string())),
         }
+    }
+}
+
+/// Circumstances of a visit of the real site.
+#[derive(Clone, Copy, Debug)]
+pub struct SiteComparison<'a> {
+    /// Visit with the previous release.
+    pub before: &'a Tour,
+    /// Answers that the new release gives on purpose.
+    pub intended: &'a Intended,
+    /// Whether the visit has asked by the name that users know.
+    pub has_name: bool,
+}
+
+impl SiteComparison<'_> {
+    /// Describes the first change for the worse.
+    pub fn fault(self, tour: &Tour) -> Option<String> {
+        let (usual, (page, files)) = (self.before.front_page()?, tour.stops.split_first()?);
+        let is_worse = match page.answer {
+            Answer::Status(400 | 421) => self.has_name && !matches!(usual, 400 | 421),
+            Answer::Status(status @ ..500) => UsualStatus(Some(usual)).is_refusal(status, false),
+            _ => true,
+        };
+        if is_worse && !page.is_intended(self.intended) {
+            return Some(format!("{page}, and answered {usual} before"));
+        }
+        // A file that was missing before may have another name now.
+        let missing = |tour: &Tour, like: &Stop| {
+            tour.stops
+                .iter()
+                .filter(|file| {
+                    file.is_missing_file()
+                        && first_directory(&file.path) == first_directory(&like.path)
+                })
+                .count()
+        };
+        let is_new = |file: &Stop| {
+            self.before
+                .find(&file.path)
+                .map_or(missing(tour, file) > missing(self.before, file), |old| old.answer.works())
+        };
+        files
+            .iter()
+            .find(|file| file.is_missing_file() && is_new(file) && !file.is_intended(self.intended))
+            .map(ToString::to_string)
+    }
+}
+
+impl Stop {
+    /// Whether the release gives this answer on purpose.
+    pub fn is_intended(&self, intended: &Intended) -> bool {
+        let mut paths = self.led_to.iter().chain([&self.path]);
+        matches!(self.answer, Answer::Status(status) if paths.any(|path| intended.covers_page(path, status)))
+    }
+
+    /// Whether a page lacks this style sheet or script. A refusal may be meant for visitors without a login.
+    fn is_missing_file(&self) -> bool {
+        matches!(self.kind, Kind::Style | Kind::Script)
+            && !self.answer.works()
+            && !matches!(self.answer, Answer::Status(401 | 403 | 429))
     }
 }
 
@@ -156,6 +220,26 @@ mod tests {
             Stop { path: path.to_owned(), kind, answer, led_to: None, has_validator: false }
         };
         Tour { stops: words.split_whitespace().map(stop).collect(), output: String::new() }
+    }
+
+    #[test]
+    fn the_real_site_fails_a_release_for_what_worked_before() {
+        let intended = &Intended(vec!["503".parse().unwrap()]);
+        for (before, now, is_fault) in [
+            ("/=200", "/=loop", true),
+            ("/=404", "/=400", true),
+            ("/=200", "/=404", true),
+            ("/=200 /s/1.css=200", "/=200 /t/2.css=404", true),
+            ("/=200 /s/1.css=404", "/=200 /s/2.css=404 /s/3.css=404", true),
+            ("/=200 /s/1.css=404", "/=200 /s/2.css=404 /a.png=404", false),
+            ("/=200", "/=401", false),
+            ("/=200", "/=503", false),
+            ("/=500", "/=500", false),
+        ] {
+            let fault = SiteComparison { before: &tour(before), intended, has_name: true }
+                .fault(&tour(now));
+            assert_eq!(fault.is_some(), is_fault, "{before} {now}");
+        }
     }
 
     #[test]

@@ -47,6 +47,7 @@ fn sample() -> Manifest {
             deadline: Duration::from_secs(60),
             question: Default::default(),
             pages: None,
+            intended: Default::default(),
         },
         drain: Drain {
             listen: Some("127.0.0.1:${port}".into()),
@@ -93,6 +94,7 @@ fn header_of(manifest: &Manifest) -> Header {
         ready_path: None,
         is_grpc: false,
         closed: Vec::new(),
+        intended: Default::default(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,

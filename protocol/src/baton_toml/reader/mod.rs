@@ -26,6 +26,7 @@ use super::site::SiteRules;
 use super::task::{TaskSpec, TaskTime, TaskTitle};
 use super::{duration, keys, template};
 use crate::artifact::path::SafePath;
+use crate::baton_toml::intended::Intended;
 use crate::id::{IdError, ServiceName, WorkerName};
 use crate::limits::SERVICE_FILE_BYTES_MAX;
 
@@ -153,6 +154,8 @@ struct RawReady {
     deadline: Option<String>,
     #[serde(default, deserialize_with = "values::pages")]
     pages: Option<Vec<String>>,
+    #[serde(default, deserialize_with = "values::intended")]
+    intended: Intended,
 }
 
 #[derive(Default, Deserialize)]
@@ -223,7 +226,7 @@ const SECTIONS: [(&str, &[&str]); 11] = [
         "ready",
         &[
             "http", "tcp", "grpc", "command", "host", "headers", "status", "socket", "interval",
-            "timeout", "deadline", "pages",
+            "timeout", "deadline", "pages", "intended",
         ],
     ),
     ("drain", &["listen", "timeout", "on_timeout", "balancer_delay", "return_delay"]),
@@ -471,7 +474,9 @@ fn ready_of(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecError>
         }
         (None, None, None, Some(command)) if !command.is_empty() => Probe::Command(command),
         // Files need no probe, and `ServiceSpec::check` refuses any other release without one.
-        (None, None, None, None) if raw.pages.is_some() => Probe::Nothing(()),
+        (None, None, None, None) if raw.pages.is_some() || !raw.intended.0.is_empty() => {
+            Probe::Nothing(())
+        }
         _ => return Err(SpecError::OneProbe),
     };
     Ok(Readiness {
@@ -481,6 +486,7 @@ fn ready_of(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecError>
         deadline: some_span("ready.deadline", raw.deadline, defaults.deadline)?,
         question,
         pages: raw.pages,
+        intended: raw.intended,
     })
 }
 

@@ -132,6 +132,7 @@ fn the_example_names_every_key_and_says_the_defaults() {
         "#status",
         "#socket",
         "#pages",
+        "#intended",
         "#listen",
         "#return_delay",
         "#stop_signal",
@@ -286,7 +287,7 @@ fn unknown_keys_are_named_with_the_nearest() {
     assert_eq!(
         said,
         "unknown key \"ready.tpc\"; did you mean \"ready.tcp\"? [ready] may have http, tcp, grpc, command, \
-             host, headers, status, socket, interval, timeout, deadline, pages"
+             host, headers, status, socket, interval, timeout, deadline, pages, intended"
     );
     assert!(refused(&format!("servcie = 'a'\n{LEAST}")).contains("\"service\""));
 }

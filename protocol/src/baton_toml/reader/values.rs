@@ -8,6 +8,8 @@ use toml::de::DeTable;
 
 use super::SpecError;
 
+use crate::baton_toml::intended::{INTENDED_MAX, Intended};
+
 /// Value of a variable. A fraction is none, because `1.10` is not the text `1.1`.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "write the value of a variable in quotes, such as \"1.10\"")]
@@ -70,6 +72,30 @@ pub(super) fn address<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Stri
         Address::Text(text) => Some(text),
         Address::Port(port) => Some(port.to_string()),
     })
+}
+
+/// Reads intended answers: a status, a text, or a list of these.
+pub(super) fn intended<'de, D: Deserializer<'de>>(input: D) -> Result<Intended, D::Error> {
+    let entries = match toml::Value::deserialize(input)? {
+        toml::Value::Array(entries) => entries,
+        one => vec![one],
+    };
+    if entries.len() > INTENDED_MAX {
+        return Err(serde::de::Error::custom(format!(
+            "name at most {INTENDED_MAX} intended answers"
+        )));
+    }
+    let read = |entry: toml::Value| match entry {
+        toml::Value::String(text) => text.parse(),
+        toml::Value::Integer(status) => status.to_string().parse(),
+        _ => Err("invalid type: write answers such as [403, \"POST /orders 503\"]".to_owned()),
+    };
+    entries
+        .into_iter()
+        .map(read)
+        .collect::<Result<_, _>>()
+        .map(Intended)
+        .map_err(serde::de::Error::custom)
 }
 
 /// Reads the pages of a visit: a path or a list of them, with or without the first slash. `false` stands for none.

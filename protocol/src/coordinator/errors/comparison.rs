@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 
 use super::few;
 use super::history::{RequestHistory, Second, Series};
+use super::hold::DOUBT_HOLDS_FOR;
 use super::statistics::{Assessment, Certainty, Measure, Period, assess, is_enough, matters};
 use super::symptom::Symptom;
 use super::usual::{recovery, usual};
 use crate::agent::requests::RequestCount;
+use crate::coordinator::routes::judgment::{BrokenRoute, Case, Control, RouteComparison};
 use crate::id::{NodeId, ReleaseId};
 use crate::mutant::{self, Mutant};
 
-/// Last seconds of the previous release that show whether an outage had begun before it left.
-const LAST_SECONDS: usize = 5;
+/// Last seconds of the previous release that show whether an outage had begun before it left: a large one, and a small one.
+const LAST_SECONDS: [usize; 2] = [5, 30];
 
 /// Last seconds of a release in which a symptom must still show, and those in which it must prevail.
 const PRESENT_SECONDS: u64 = 5;
@@ -55,14 +57,16 @@ pub struct Compared {
     pub is_enough: bool,
     /// Symptom that counts as a failure in these results.
     pub symptom: Option<Symptom>,
-    /// Whether more connections to the release stay open than requests end, which was not so before.
+    /// Result for the worst single route, or for the real site.
+    pub single: Case,
+    /// Whether unusually many requests wait for the release.
     pub lingers: bool,
 }
 
 impl Compared {
-    /// Returns the worse of both results.
+    /// Returns the worst of the results.
     pub fn certainty(self) -> Certainty {
-        self.beside.certainty.max(self.alone.certainty)
+        self.beside.certainty.max(self.alone.certainty).max(self.single.certainty)
     }
 
     /// Whether the previous release has served at the same time in which the new one has failed clearly more. If a suspicion
@@ -71,7 +75,10 @@ impl Compared {
         let Assessment { certainty, tried, measure, .. } = self.beside;
         let is_plain =
             tried.served == 0 && tried.failed > 2 && measure.failed == 0 && measure.served > 2;
-        certainty == Certainty::Worse || (expired && certainty == Certainty::Suspect && is_plain)
+        let needed = if expired { Certainty::Suspect } else { Certainty::Worse };
+        certainty == Certainty::Worse
+            || (certainty >= needed && is_plain)
+            || (self.single.certainty >= needed && self.single.control == Control::Works)
     }
 }
 
@@ -90,7 +97,19 @@ impl Comparison<'_> {
         }
         // The streams of a drained server have moved to the previous release, and come back.
         let most = new.total().max(old.details.lingering.saturating_mul(4)).max(LINGERING_MAX);
-        Compared { lingers: new.details.lingering > most, ..found }
+        let stalled = self.history.stalls.unusual(self.release, self.from);
+        Compared {
+            lingers: stalled.map_or(new.details.lingering > most, |count| count > 0),
+            ..found
+        }
+    }
+
+    /// Returns the worst route that speaks against the release `now`. A doubt ends if nobody asks for its route again.
+    pub fn by_routes(self, now: Second) -> Option<BrokenRoute> {
+        let Self { history, release, previous, from, .. } = self;
+        RouteComparison { history, release, previous: Some(previous), from }.worst(|broken| {
+            broken.case.certainty > Certainty::Doubtful || now < broken.last.0 + DOUBT_HOLDS_FOR
+        })
     }
 
     fn total(self, release: ReleaseId, from: Second) -> RequestCount {
@@ -184,12 +203,17 @@ impl Comparison<'_> {
                 false => others,
             }
         });
-        let last = periods_of(old.values().rev().take(LAST_SECONDS).rev().copied());
-        let at_the_end = assess(&last, Measure::Earlier(self.before));
+        let at_the_end = LAST_SECONDS.into_iter().find_map(|seconds| {
+            let found = assess(
+                &periods_of(old.values().rev().take(seconds).rev().copied()),
+                Measure::Earlier(self.before),
+            );
+            (found.certainty >= Certainty::Suspect && !found.has_ended).then_some(found.tried)
+        });
         // A leader that was elected just before the rollout has seen no earlier requests.
         let lately = if alone.is_empty() { self.before } else { usual(old) };
-        let usual = match at_the_end.certainty {
-            Certainty::Suspect | Certainty::Worse => at_the_end.tried,
+        let usual = match at_the_end {
+            Some(outage) => outage,
             _ if lately.total() > self.before.total() => lately,
             _ => self.before,
         };

@@ -2,11 +2,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::excuses::Excuses;
 use super::symptom::Symptom;
 use super::timeline::Timeline;
 use crate::agent::balancer::Server;
 use crate::agent::report::{Condition, ServiceReport};
 use crate::agent::requests::RequestCount;
+use crate::agent::routes::Outcome;
+use crate::baton_toml::intended::Intended;
+use crate::coordinator::routes::history::RouteHistory;
+use crate::coordinator::routes::stalls::Stalls;
 use crate::fleet::group::Ports;
 use crate::id::{NodeId, ReleaseId};
 use crate::slot::{SideBySide, Slot};
@@ -17,6 +22,9 @@ pub const HISTORY_SECONDS: u64 = 300;
 /// Longest pause between two readings, in seconds, for which the requests in between are counted. In a longer one, the server
 /// may have changed its release twice.
 const GAP_MAX: u64 = 3;
+
+/// Id under which the routes keep their past from before the last change of settings.
+pub const REPLACED_SETTINGS: ReleaseId = ReleaseId([0; 32]);
 
 /// Second of the leader's clock.
 pub type Second = u64;
@@ -46,6 +54,7 @@ struct Reading {
     count: RequestCount,
     /// Release that gets the requests from here on.
     release: Option<ReleaseId>,
+    has_routes: bool,
 }
 
 /// Requests of one group. A new leader begins without any.
@@ -55,16 +64,22 @@ pub struct RequestHistory {
     instances: BTreeMap<(NodeId, ReleaseId), VecDeque<(Second, RequestCount)>>,
     /// Requests since the start of the last rollout.
     pub timeline: Timeline,
+    /// Requests of each route.
+    pub routes: RouteHistory,
+    pub(in crate::coordinator) stalls: Stalls,
+    /// Release that answers even a visit of the real site with 429.
+    pub(in crate::coordinator) limits_visits: Option<ReleaseId>,
 }
 
 impl RequestHistory {
     /// Takes a reading of a server in a balancer, with the fresh report of its service.
-    pub fn read(
+    pub fn read<'a>(
         &mut self,
         now: Second,
         id: CounterId,
         server: &Server,
         service: Option<(&ServiceReport, Ports)>,
+        intended: impl Fn(ReleaseId) -> Option<&'a Intended>,
     ) {
         let Some(count) = server.requests else { return };
         let last = self.readings.get(&id).copied();
@@ -73,13 +88,27 @@ impl RequestHistory {
         let release = service
             .and_then(|(service, ports)| answering_release(service, ports, id.slot, server))
             .filter(|it| server.sends || last.is_some_and(|last| last.release == Some(*it)));
-        self.readings.insert(id, Reading { at: now, count, release });
+        self.readings
+            .insert(id, Reading { at: now, count, release, has_routes: server.routes.is_some() });
+        if let Some(stalled) = server.stalled {
+            self.stalls.read(now, id, release, stalled);
+        }
         let last = last.filter(|it| it.release == release && now.saturating_sub(it.at) <= GAP_MAX);
         // After a reload, the balancer counts from 0 again. That loses the requests of one reading.
         if let Some((release, new)) = release.zip(last.and_then(|it| count.without(it.count)))
             && (server.sends || new != RequestCount::default())
         {
-            self.add(now, (id.node, release), new);
+            let reaches_page = service.is_some_and(|(service, _)| !service.visit.lacks_page)
+                && self.limits_visits != Some(release);
+            let excuses = Excuses { intended: intended(release), reaches_page, past: &self.routes };
+            // A report may repeat the last reading.
+            let routes = server.routes.iter().flatten().filter(|_| new != RequestCount::default());
+            let routes = Vec::from_iter(routes.filter(|ended| {
+                !matches!(ended.outcome, Outcome::Error(_)) || !excuses.cover(ended)
+            }));
+            let judged = excuses.apply(new, server.routes.as_deref());
+            self.add(now, (id.node, release), judged);
+            routes.into_iter().for_each(|ended| self.routes.add(now, (id.node, release), ended));
         }
     }
 
@@ -140,7 +169,12 @@ impl RequestHistory {
         instances.flat_map(seconds).map(|(_, count)| count).sum()
     }
 
-    fn warm_from(&self, instance: (NodeId, ReleaseId), began: Second, excused: u64) -> Second {
+    pub(in crate::coordinator) fn warm_from(
+        &self,
+        instance: (NodeId, ReleaseId),
+        began: Second,
+        excused: u64,
+    ) -> Second {
         self.seconds(instance, began).next().map_or(began, |(first, _)| first + excused)
     }
 
@@ -155,6 +189,8 @@ impl RequestHistory {
         if new == release || self.last_second(new).is_none() {
             return;
         }
+        self.routes.rename(release, REPLACED_SETTINGS);
+        self.routes.rename(new, release);
         let kept =
             core::mem::take(&mut self.instances).into_iter().filter(|((_, it), _)| *it != release);
         self.instances = kept
@@ -164,6 +200,7 @@ impl RequestHistory {
 
     /// Forgets what is too old.
     pub fn tidy(&mut self, now: Second) {
+        self.routes.tidy(now);
         let is_old = |second: Second| second + HISTORY_SECONDS < now;
         self.readings.retain(|_, it| !is_old(it.at));
         self.instances.retain(|_, series| {
@@ -178,6 +215,11 @@ impl RequestHistory {
         let chosen =
             self.instances.iter().filter(|((node, release), _)| is_chosen(*node, *release));
         Self { instances: chosen.map(|(key, it)| (*key, it.clone())).collect(), ..Self::default() }
+    }
+
+    /// Returns whether any balancer tells the paths of its requests.
+    pub fn has_routes(&self) -> bool {
+        self.readings.values().any(|reading| reading.has_routes)
     }
 
     /// Returns whether any balancer counts requests.

@@ -2,10 +2,11 @@
 //!
 //! * [`history`]: the requests of each instance in the last minutes; [`timeline`]: those of each release in the last rollout;
 //!   [`usual`]: those that are a measure
-//! * [`statistics`], `few`: whether a share of failed requests is clearly worse than another; [`symptom`]: what else counts as a failure
+//! * [`statistics`], `few`: whether a share of failed requests is clearly worse than another; [`symptom`]: what else counts as a failure; `excuses`: what does not
 //! * [`comparison`]: which shares are compared; [`hold`]: how long a rollout waits for more requests
 
 pub mod comparison;
+mod excuses;
 mod few;
 pub mod history;
 pub mod hold;

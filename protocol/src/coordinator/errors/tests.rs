@@ -243,6 +243,7 @@ fn connections_that_a_restart_ends_count_for_neither_release_and_a_reload_adds_n
             CounterId { watcher: node, node, slot: Slot::First },
             &server,
             Some((&service, Ports::default())),
+            |_| None,
         );
     }
     assert_eq!(

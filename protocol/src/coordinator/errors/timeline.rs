@@ -22,6 +22,8 @@ pub struct Timeline {
     pub step: u64,
     /// Requests of each release in each step.
     pub releases: BTreeMap<ReleaseId, Vec<RequestCount>>,
+    /// Requests among them that were those of visits.
+    visits: BTreeMap<ReleaseId, u64>,
 }
 
 impl Timeline {
@@ -52,8 +54,20 @@ impl Timeline {
         }
     }
 
-    /// Returns all requests of a release.
+    /// Takes note that a balancer counts these requests of a visit.
+    pub fn discount(&mut self, release: ReleaseId, count: u64) {
+        let sum = self.visits.entry(release).or_default();
+        *sum = sum.saturating_add(count);
+    }
+
+    /// Returns all requests of users to a release.
     pub fn total(&self, release: ReleaseId) -> RequestCount {
-        self.releases.get(&release).into_iter().flatten().copied().sum()
+        let all: RequestCount = self.releases.get(&release).into_iter().flatten().copied().sum();
+        RequestCount {
+            served: all
+                .served
+                .saturating_sub(self.visits.get(&release).copied().unwrap_or_default()),
+            ..all
+        }
     }
 }

@@ -6,13 +6,15 @@ use core::time::Duration;
 use super::{RolloutEvaluation, RolloutProgress};
 use crate::agent::requests::RequestCount;
 use crate::coordinator::errors::comparison::{Compared, Comparison};
-use crate::coordinator::errors::history::{Second, second};
-use crate::coordinator::errors::hold::{Hold, SUSPICION_LASTS_FOR, Stance};
+use crate::coordinator::errors::history::{RequestHistory, Second, second};
+use crate::coordinator::errors::hold::{Hold, Stance};
 use crate::coordinator::errors::statistics::Certainty;
 use crate::coordinator::errors::usual::usual;
+use crate::coordinator::routes::judgment::Case;
 use crate::fleet::command::Verdict;
 use crate::fleet::findings::{ErrorRecord, GuardResult};
 use crate::fleet::rollout::HoldReason;
+use crate::id::ReleaseId;
 use crate::level::Level;
 use crate::mutant::{self, Mutant};
 use crate::time::Instant;
@@ -25,23 +27,31 @@ const USED_FROM: u64 = 10;
 
 /// Time for which a new leader counts before a rollout goes on. It lacks the requests that may have made its predecessor wait, and
 /// slow answers count only after 20 s.
-const CATCHES_UP_FOR: Duration = Duration::from_secs(30);
+pub(super) const CATCHES_UP_FOR: Duration = Duration::from_secs(30);
 
 /// State of the guard in one attempt of a rollout.
 #[derive(Debug, Default)]
 pub(super) struct ErrorGuard {
     looked_at: Option<Instant>,
-    compared: Compared,
+    pub(super) compared: Compared,
+    /// Words for the worst single route, or for the real site.
+    pub(super) single_finding: Option<String>,
+    /// Whether a control server was on its way at the last look.
+    awaits_control: bool,
     pub(super) record: Option<ErrorRecord>,
     hold: Hold,
     stance: Stance,
     /// Time at which the release was first seen to have users.
     used_since: Option<Instant>,
     /// Time until which a leader that has taken the rollout over only counts.
-    catches_up_until: Option<Instant>,
+    pub(super) catches_up_until: Option<Instant>,
 }
 
 impl ErrorGuard {
+    pub(super) fn needs_control(&self, now: Instant) -> bool {
+        self.hold.needs_control(second(now), self.compared)
+    }
+
     /// Whether no further server may get the release yet, because its requests look worse.
     pub(super) fn holds(&self) -> bool {
         (self.stance != Stance::GoesOn || self.catches_up_until.is_some())
@@ -50,20 +60,38 @@ impl ErrorGuard {
 }
 
 impl RolloutEvaluation<'_> {
+    /// Returns the release with which the guard compares, if it judges this rollout.
+    pub(in crate::coordinator) fn guarded_against(self) -> Option<ReleaseId> {
+        let is_on = self.fleet.level() >= Level::FOURTH
+            && !self.group.policy.error_guard_off
+            && !self.rollout.skips_guard;
+        self.rollout.previous.filter(|_| is_on && !self.group.is_going_back())
+    }
+
     /// Compares the requests of both releases, once a second, and more often while the new one is suspect.
     pub(super) fn compare_requests(self, progress: &mut RolloutProgress) {
         let Self { now, group, rollout, .. } = self;
         let (from, guard) = (second(progress.since), &mut progress.guard);
-        let is_on = self.fleet.level() >= Level::FOURTH
-            && !group.policy.error_guard_off
-            && !rollout.skips_guard;
-        let Some(previous) = rollout.previous.filter(|_| is_on && !group.is_going_back()) else {
+        let Some(previous) = self.guarded_against() else {
             return *guard = ErrorGuard::default();
         };
         let is_new_second = guard.looked_at.is_none_or(|at| second(at) != second(now));
         let is_urgent =
             guard.holds() && guard.looked_at.is_some_and(|at| now.since(at) >= SUSPECT_LOOK_EVERY);
-        if !is_new_second && !is_urgent {
+        let of_pages = self.evidence.doubts(self.name).and_then(|it| it.shared_at);
+        let shared_at = self.evidence.outage(self.name).and_then(|it| it.shared_at).max(of_pages);
+        let recovered = shared_at.map_or(0, |at| second(at) + 2);
+        let site = self.site_case(from.max(recovered));
+        let has_control =
+            core::mem::replace(&mut guard.awaits_control, self.control_permit().is_some())
+                && !guard.awaits_control;
+        // After a pause or an election, the comparison begins anew.
+        if has_control || (guard.looked_at.is_none() && rollout.controls > 0) {
+            (guard.hold, progress.arrived_at) = (Hold::with_control(second(now)), None);
+        }
+        let is_news =
+            has_control || site.as_ref().is_some_and(|(case, _)| *case > guard.compared.single);
+        if !is_new_second && !is_urgent && !is_news {
             return;
         }
         if guard.looked_at.replace(now).is_none() && self.lacks_earlier_requests(from) {
@@ -78,15 +106,11 @@ impl RolloutEvaluation<'_> {
             result: GuardResult::Uncounted,
         };
         let record = guard.record.get_or_insert(rollout.findings.errors.unwrap_or(empty));
-        let Some(history) = self.evidence.requests(self.name) else {
-            return guard.stance = Stance::GoesOn;
-        };
+        let uncounted = RequestHistory::default();
+        let history = self.evidence.requests(self.name).unwrap_or(&uncounted);
         if record.result == GuardResult::Uncounted {
             record.before = usual(&history.series(0, |_, it| it == previous));
         }
-        let of_pages = self.evidence.doubts(self.name).and_then(|it| it.shared_at);
-        let shared_at = self.evidence.outage(self.name).and_then(|it| it.shared_at).max(of_pages);
-        let recovered = shared_at.map_or(0, |at| second(at) + 2);
         if !mutant::active(Mutant::ErrorsIgnored) {
             let comparison = Comparison {
                 history,
@@ -105,10 +129,20 @@ impl RolloutEvaluation<'_> {
                 let history = &history.only(|node, it| it != comparison.release || is_heard(node));
                 guard.compared = Comparison { history, ..comparison }.run();
             }
+            let route = comparison.by_routes(second(now)).filter(|broken| is_heard(broken.last.1));
+            let route = route.map(|broken| {
+                (
+                    broken.case,
+                    broken.in_words(&self.new_version(), Some(&self.fleet.version_of(previous))),
+                )
+            });
+            let (case, finding) = route.max(site).unzip();
+            (guard.compared.single, guard.single_finding) = (case.unwrap_or_default(), finding);
         }
         let (timeline, certainty) = (&history.timeline, guard.compared.certainty());
         // A new leader counts anew. Until it has seen more requests than the last one, the earlier numbers say more.
         if timeline.rollout == Some(rollout.id)
+            && (history.has_routes() || !self.awaits_real_site())
             && timeline.total(rollout.counted_as()).total() > record.release.total()
         {
             (record.release, record.previous) =
@@ -119,11 +153,21 @@ impl RolloutEvaluation<'_> {
         record.result = match certainty {
             Certainty::Worse => GuardResult::Failed,
             _ if guard.stance == Stance::Expired => GuardResult::Failed,
+            _ if !history.is_counted() && record.result == GuardResult::Uncounted => {
+                GuardResult::Uncounted
+            }
             _ if guard.compared.is_enough || record.result == GuardResult::Passed => {
                 GuardResult::Passed
             }
             _ => GuardResult::TooFewRequests,
         };
+    }
+
+    /// Returns the weight of the failed visits of the real site from the second `from` on, with words for them.
+    fn site_case(self, from: Second) -> Option<(Case, String)> {
+        let (case, fault) =
+            self.evidence.site_trial(self.name)?.results.case(from, self.lacks_old_server())?;
+        Some((case, format!("{} has failed through the real site: {fault}", self.new_version())))
     }
 
     /// Whether the log knows of users before this rollout, and this leader has counted none before the second `from`.
@@ -158,64 +202,25 @@ impl RolloutEvaluation<'_> {
         let is_sole = self.group.counted().count() == 1 && self.group.counted().all(has_slots);
         let needs_no_proof =
             is_sole || self.rollout.has_switched() || !self.group.policy.watch.is_zero();
-        let is_worse = compared.certainty() == Certainty::Worse;
+        // One route can wait for its comparison.
+        let single = if self.can_have_control() { Case::default() } else { compared.single };
+        let is_worse = Compared { single, ..compared }.certainty() == Certainty::Worse;
+        let needs_no_proof =
+            needs_no_proof || (self.must_not_pause() && (is_expired || !self.can_have_control()));
         if compared.is_proven(is_expired) || (needs_no_proof && (is_worse || is_expired)) {
             let repeat = if self.rollout.is_of_settings() { "repeat the change" } else { "deploy" };
             return Some(self.turn_back(format!(
-                "{}\nFor the cause, on a server that had {}: {}. If these answers are intended, {repeat} with --no-error-guard",
-                self.finding(compared)?,
+                "{}\nFor the cause, on a server that had {}: {}. If these answers are meant, name them in `intended` under [ready], or {repeat} with --no-error-guard",
+                self.finding(progress)?,
                 self.new_version(),
                 self.log()
             )));
         }
-        let finding = is_expired.then(|| self.finding(compared))??;
+        let finding = is_expired.then(|| self.finding(progress))??;
         let reason = format!(
             "{finding}. To go back: baton rollback -g {name}. If the release is not the cause: baton rollout resume -g {name}"
         );
         Some(HoldReason::Other.pause(reason))
-    }
-
-    /// Says why the rollout waits for more requests, if it does.
-    pub fn suspicion(self, progress: &RolloutProgress) -> Option<String> {
-        let compared = progress.guard.compared;
-        let is_held = progress.guard.holds() && self.rollout.may_start() && !self.rollout.is_back();
-        is_held.then(|| match compared.certainty() {
-            Certainty::Alike if progress.guard.catches_up_until.is_some() => {
-                Some(format!("a new leader first counts them for {CATCHES_UP_FOR:?}"))
-            }
-            Certainty::Alike => Some(format!("more connections to {} stay open than requests end", self.new_version())),
-            Certainty::Doubtful => self.finding(compared),
-            Certainty::Suspect | Certainty::Worse => Some(format!(
-                "{}. baton decides within {SUSPICION_LASTS_FOR} s. To go back now: baton rollback -g {}",
-                self.finding(compared)?,
-                self.name
-            )),
-        })?
-    }
-
-    fn new_version(self) -> String {
-        let version = self.fleet.version_of(self.rollout.release);
-        if self.rollout.is_of_settings() {
-            format!("{version} with the new settings")
-        } else {
-            version
-        }
-    }
-
-    /// Describes the requests that speak against the release.
-    fn finding(self, Compared { beside, alone, symptom, .. }: Compared) -> Option<String> {
-        let (new, old) = (self.new_version(), self.fleet.version_of(self.rollout.previous?));
-        let counts = match beside.certainty >= alone.certainty {
-            true => format!("{} requests, while {old} has failed {}", beside.tried, beside.measure),
-            false => {
-                format!("{} requests, and {old} had failed {} before", alone.tried, alone.measure)
-            }
-        };
-        let symptom = symptom.map(|it| format!(", counting {}", it.in_words())).unwrap_or_default();
-        let group = (self.name, self.group);
-        let paths =
-            self.evidence.failing_paths(self.now, self.fleet, group, Some(self.rollout.release));
-        Some(format!("{new} has failed {counts}{symptom}{paths}"))
     }
 
     /// Returns for how much longer a rollout stays open whose servers have all arrived.

@@ -5,7 +5,8 @@
 //!   `pace`: how long the rest will take
 //! * `budget`: whether the caps let one more member go; `blocker`: why a rollout does not move
 //! * `tasks`: which server runs the next task of the release; `assets`: whether all servers have its static files
-//! * `error_guard`: whether the release fails its users; `shared_failure`, `visit`: whether something else does; `way_back`: the rollback
+//! * `error_guard`: whether the release fails its users; `guard_words`: what it says; `control`: an old server to compare with;
+//!   `shared_failure`, `visit`: whether something else does; `way_back`: the rollback
 //! * `failure`: whether the release has failed, so that the rollout turns back or pauses; `gates`: whether it may go on to the
 //!   next stage
 
@@ -14,9 +15,11 @@ mod blocker;
 mod blue_green;
 mod budget;
 mod canary;
+mod control;
 mod error_guard;
 mod failure;
 mod gates;
+mod guard_words;
 mod pace;
 mod progress;
 mod rolling;
@@ -129,7 +132,14 @@ impl<'a> RolloutEvaluation<'a> {
                 self.fleet.behind(self.group, it).chain(self.absent_without(it)).collect()
             });
         Findings {
-            errors: progress.guard.record,
+            // A comparison is no verdict yet.
+            errors: progress.guard.record.filter(|_| !matches!(verdict, Some(Verdict::Compare(_)))),
+            front_page: self
+                .evidence
+                .site_trial(self.name)
+                .and_then(|trial| trial.results.front_page())
+                .or(self.rollout.findings.front_page),
+            coverage: (verdict == Some(&Verdict::Done)).then(|| self.coverage(progress)).flatten(),
             has_failed: matches!(verdict, Some(Verdict::Pause { hold, .. }) if *hold != Some(HoldReason::Approval))
                 || self.shares_page(),
             left_behind: behind.unwrap_or_default(),
@@ -210,12 +220,16 @@ impl<'a> RolloutEvaluation<'a> {
             progress.go_on_waiting(self.now);
             return None;
         }
-        if let Some(verdict) = self.failure(progress).or_else(|| self.too_many_errors(progress)) {
+        if let Some(verdict) = self
+            .failed_control()
+            .or_else(|| self.failure(progress))
+            .or_else(|| self.too_many_errors(progress))
+        {
             return self.condemn(progress, verdict);
         }
         if progress.guard.holds() && !self.rollout.promoted {
             progress.go_on_waiting(self.now);
-            return None;
+            return self.return_one(progress);
         }
         let target = self.rollout.release;
         let behind = self.awaited(target);
@@ -316,6 +330,7 @@ impl<'a> RolloutEvaluation<'a> {
         }
         progress.arrived_at.get_or_insert(self.now);
         if self.watch_left(progress).is_some()
+            || self.awaits_real_site()
             || self.is_relapsing()
             || self.lacks_last_reports() && progress.awaits_last_reports(self.now)
         {

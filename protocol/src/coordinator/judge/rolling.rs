@@ -43,6 +43,7 @@ impl RolloutEvaluation<'_> {
     pub(super) fn followers(self, progress: &RolloutProgress) -> usize {
         let is_one_overdue = progress.starts.overdue(self.now).next().is_some();
         if is_one_overdue
+            || self.awaits_real_site()
             || self.missing_assets().is_some()
             || self.fleet.first_is_on_its_way(self.name, self.rollout.id)
         {

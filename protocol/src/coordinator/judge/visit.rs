@@ -10,6 +10,11 @@ use crate::released_text::SHARED_PAGE;
 use crate::text;
 
 impl RolloutEvaluation<'_> {
+    /// Whether the next step waits for a visit of the real site.
+    pub(super) fn awaits_real_site(self) -> bool {
+        self.evidence.site_trial(self.name).is_some_and(|trial| trial.is_awaited(self.now))
+    }
+
     /// Whether a page fails on a new instance, and on those with which it is compared.
     pub(super) fn shares_page(self) -> bool {
         self.evidence.doubts(self.name).is_some_and(|it| it.shared.is_some())

@@ -1,8 +1,12 @@
 //! Rules of the sixth level: repeated orders, retries, and the consent to downtime.
 
 use super::*;
+use crate::agent::balancer::Server;
+use crate::agent::routes::{Outcome, RouteCount};
+use crate::agent::visit::real_site::{Side, SiteOrder, SiteVisit};
+use crate::agent::visit::{Answer, Tour, VisitWord};
 use crate::baton_toml::task::TaskTime;
-use crate::fleet::findings::{ErrorRecord, Findings, GuardResult};
+use crate::fleet::findings::{Coverage, ErrorRecord, Findings, GuardResult};
 use crate::fleet::level::Rise;
 use crate::fleet::policy::CapError;
 use crate::fleet::rollout::Rollout;
@@ -125,10 +129,20 @@ fn the_forms_of_the_sixth_level_are_pinned() {
     let NewRollout { group, expected, person, .. } = mesh.same_deployment();
     mesh.ok(1, Command::Restart { group, expected, person, only: Some(node(2)) });
     values.push(("Fleet", codec::encode(&mesh.fleet)));
-    let file = "[files]\nroot = 'www'\nclosed = ['www/a']\nfallback = 'b.html'";
+    let file = "[files]\nroot = 'www'\nclosed = ['www/a']\nfallback = 'b.html'\n[ready]\nintended = [403, 'POST /a 503']";
     let spec = crate::baton_toml::service::parse(file).unwrap().spec.unwrap();
-    let closing = mesh.register_changed(9, |header| header.closed = spec.site.closed.clone());
+    let closing = mesh.register_changed(9, |header| {
+        (header.closed, header.intended) = (spec.site.closed.clone(), spec.ready.intended.clone())
+    });
     let report = crate::agent::report::Report {
+        site_visits: [(
+            mesh.group.clone(),
+            SiteVisit {
+                tours: vec![(Side::Old, Tour::of_front_page("/", Answer::Loop))],
+                ..SiteVisit::default()
+            },
+        )]
+        .into(),
         old_sites: [mesh.group.clone()].into(),
         ..Default::default()
     };
@@ -148,6 +162,26 @@ fn the_forms_of_the_sixth_level_are_pinned() {
         codec::encode(&test_signer().1.credential().with_permissions(permissions)),
     ));
     let pause = crate::fleet::rollout::HoldReason::IncompleteRollback.pause("no".to_owned());
+    let routes = [Outcome::Served, Outcome::CookieRedirect, Outcome::Error(500), Outcome::Hung]
+        .map(|outcome| RouteCount { route: "GET /".into(), outcome, count: 2 });
+    let order = SiteOrder {
+        sides: [(Side::New, ["10.0.0.1:80".parse().unwrap()].into())].into(),
+        ..SiteOrder::default()
+    };
+    let coverage = Some(Coverage::Routes { unserved: vec!["POST /a".into()], more: 1, stalled: 2 });
+    values.extend([
+        (
+            "Server",
+            codec::encode(&Server {
+                routes: Some(routes.into()),
+                stalled: Some(3),
+                ..Server::up()
+            }),
+        ),
+        ("VisitWord", codec::encode(&VisitWord::RealSite(order))),
+        ("Findings", codec::encode(&Findings { coverage, ..Findings::default() })),
+        ("Compare", codec::encode(&Verdict::Compare(node(2)))),
+    ]);
     values.push(("Verdict", codec::encode(&pause)));
     assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::SIXTH));
     crate::golden::holds("sixth.txt", include_str!("../../../golden/sixth.txt"), &values);

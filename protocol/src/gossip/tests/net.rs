@@ -34,6 +34,7 @@ pub(super) fn release(service: &str, sequence: u64, pieces: usize) -> SignedHead
         ready_path: None,
         is_grpc: false,
         closed: Vec::new(),
+        intended: Default::default(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,

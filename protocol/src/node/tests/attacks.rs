@@ -97,6 +97,7 @@ pub(super) fn release(root: u8) -> SignedHeader {
         ready_path: None,
         is_grpc: false,
         closed: Vec::new(),
+        intended: Default::default(),
         build: None,
         jobs: Vec::new(),
         has_assets: false,

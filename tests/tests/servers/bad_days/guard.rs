@@ -27,7 +27,7 @@ fn a_quiet_site_loses_at_most_ten_requests(front: Front) {
     let failed: u32 = site.0["lb1"].output("grep -vc 200 users").parse().unwrap();
     println!("{failed} requests failed");
     assert!(failed <= 10 && said.contains("waits for more requests"), "{failed}: {said}");
-    assert_eq!(said.contains("Most often: GET /page"), matches!(front, Front::Nginx), "{said}");
+    assert_eq!(said.contains("GET /page"), matches!(front, Front::Nginx), "{said}");
 }
 
 fn hangs_loops_and_slow_answers_reach_one_server(front: Front) {

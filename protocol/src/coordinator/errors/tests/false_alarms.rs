@@ -3,6 +3,8 @@
 use core::ops::Range;
 
 use super::*;
+use crate::agent::routes::{Outcome, RouteCount};
+use crate::fleet::control::CONTROLS_MAX;
 use crate::rng::Rng;
 
 /// Seconds before the rollout; for which a server is drained, and then proven.
@@ -107,16 +109,78 @@ impl Weather {
     }
 }
 
-/// Rolls out a release, one server after the other, and returns what the guard makes of it. It adds `rise` to the failures.
-fn roll_out(seed: u64, rise: u64) -> End {
-    let mut rng = Rng::new(seed);
+/// Routes of a site, each with the share in thousandths that it fails by itself. The first ones get most requests.
+struct Routes(Vec<(RouteCount, u64)>);
+
+impl Routes {
+    /// Draws routes of which none, a fiftieth or a tenth fail up to half of their requests.
+    fn draw(rng: &mut Rng, number: u64) -> Self {
+        let flaky = *rng.pick(&[0, 20, 100]).unwrap();
+        let route = |number| {
+            let ended =
+                RouteCount { route: format!("GET /{number}"), outcome: Outcome::Served, count: 1 };
+            (ended, if rng.chance(flaky, 1_000) { rng.below(501) } else { 0 })
+        };
+        Self((0..number).map(route).collect())
+    }
+
+    /// Gives each request a route, and returns the requests with the failures of these routes.
+    fn spread(
+        &mut self,
+        rng: &mut Rng,
+        mut count: RequestCount,
+        is_broken: bool,
+        mut add: impl FnMut(&RouteCount),
+    ) -> RequestCount {
+        let all = [
+            (Outcome::Served, count.served),
+            (Outcome::Error(500), count.failed),
+            (Outcome::Hung, count.details.unanswered),
+        ];
+        for outcome in
+            all.into_iter().flat_map(|(outcome, number)| (0..number).map(move |_| outcome))
+        {
+            let rank =
+                (self.0.len() as f64 + 1.0).powf(rng.below(10_000) as f64 / 10_000.0) as usize - 1;
+            let Some((ended, share)) = self.0.get_mut(rank) else { break };
+            ended.outcome = outcome;
+            if outcome == Outcome::Served && (rng.chance(*share, 1_000) || (is_broken && rank == 3))
+            {
+                (ended.outcome, count.served, count.failed) =
+                    (Outcome::Error(500), count.served - 1, count.failed + 1);
+            }
+            add(ended);
+        }
+        count
+    }
+}
+
+/// Fault of a release.
+#[derive(Clone, Copy, PartialEq)]
+enum Fault {
+    None,
+    EveryRequest,
+    /// A route with 4 % of the requests fails.
+    OneRoute,
+}
+
+/// Rolls out a release, one server after the other, and returns what the guard makes of it.
+fn roll_out(seed: u64, routes: u64, fault: Fault) -> End {
+    let (mut rng, mut of_routes) = (Rng::new(seed), Rng::new(!seed));
     let (weather, mut history) = (Weather::draw(&mut rng), RequestHistory::default());
-    let (mut began, mut before, mut hold, mut turn) = (vec![BEFORE], None, Hold::default(), 0);
+    let mut routes = Routes::draw(&mut of_routes, routes);
+    // Each server has its release, and the second in which it began to go there.
+    let mut servers = vec![(OLD, None); weather.servers.into()];
+    let (mut moving, mut before, mut hold, mut turn, mut controls) =
+        (None, None, Hold::default(), 0, 0);
     for second in 0.. {
-        let (moving, since) = (began.len() as u8 - 1, began[began.len() - 1]);
-        let is_drained = (since..since + DRAINED).contains(&second);
+        let age = |server: u8| {
+            servers[usize::from(server)]
+                .1
+                .map_or(Some(u64::MAX), |began: u64| u64::checked_sub(second, began + DRAINED))
+        };
         let mut totals = Vec::from_iter(
-            (0..weather.servers).filter(|it| !is_drained || *it != moving).map(|it| (it, 0)),
+            (0..weather.servers).filter(|server| age(*server).is_some()).map(|server| (server, 0)),
         );
         for _ in 0..weather.arrivals(&mut rng, second) {
             turn = if weather.is_round_robin { turn + 1 } else { rng.below(840) as usize };
@@ -124,54 +188,85 @@ fn roll_out(seed: u64, rise: u64) -> End {
             totals[at].1 += 1;
         }
         for (server, total) in totals {
-            let age =
-                began.get(usize::from(server)).and_then(|it| second.checked_sub(it + DRAINED));
-            let state = age.map_or((false, 0), |age| (age < weather.cold.0, rise));
+            let instance = (NodeId([server; 32]), servers[usize::from(server)].0);
+            let has = |kind| instance.1 == NEW && fault == kind;
+            let state = (
+                age(server) < Some(weather.cold.0),
+                if has(Fault::EveryRequest) { 1_000 } else { 0 },
+            );
             let count = weather.requests(&mut rng, (second, server), total, state);
-            history.add(second, (NodeId([server; 32]), age.map_or(OLD, |_| NEW)), count);
+            let count = routes.spread(&mut of_routes, count, has(Fault::OneRoute), |ended| {
+                history.routes.add(second, instance, ended)
+            });
+            history.add(second, instance, count);
         }
-        if second < BEFORE {
+        if second + 1 < BEFORE {
             continue;
         }
+        if moving
+            .take_if(|server| age(*server) >= Some(PROVEN - 1))
+            .is_some_and(|server| servers[usize::from(server)].0 == OLD)
+        {
+            hold = Hold::with_control(second);
+        }
         let before = *before.get_or_insert_with(|| usual(&history.series(0, |_, _| true)));
-        let compared = Comparison {
+        let comparison = Comparison {
             history: &history,
             release: NEW,
             previous: OLD,
             before,
             from: BEFORE,
             redirects_are_meant: false,
-        }
-        .run();
+        };
+        let compared = Compared {
+            single: comparison.by_routes(second).map(|broken| broken.case).unwrap_or_default(),
+            ..comparison.run()
+        };
         let stance = hold.follow(second, compared);
-        if compared.is_proven(false) || stance == Stance::Expired {
-            return if compared.is_proven(stance == Stance::Expired) {
-                End::Back
-            } else {
-                End::Paused
-            };
-        }
-        if stance == Stance::GoesOn && second + 1 >= since + DRAINED + PROVEN {
-            if moving + 1 == weather.servers {
-                break;
+        let old = (0..weather.servers).find(|server| servers[usize::from(*server)].0 == OLD);
+        let failures = |server: &u8| {
+            history
+                .seconds((NodeId([*server; 32]), NEW), second - 10)
+                .map(|(_, count)| count.failed)
+                .sum::<u64>()
+        };
+        let (server, release) = match (stance, old) {
+            _ if compared.is_proven(stance == Stance::Expired) => return End::Back,
+            (Stance::Expired, None) => return End::Back,
+            (Stance::Expired, Some(_)) => return End::Paused,
+            (Stance::Holds, None)
+                if controls < CONTROLS_MAX && hold.needs_control(second, compared) =>
+            {
+                controls += 1;
+                (moving.or((0..weather.servers).max_by_key(failures)).unwrap(), OLD)
             }
-            began.push(second + 1);
-        }
+            _ if stance == Stance::Holds || moving.is_some() => continue,
+            (_, Some(next)) => (next, NEW),
+            (_, None) => break,
+        };
+        (moving, servers[usize::from(server)]) = (Some(server), (release, Some(second + 1)));
     }
     End::Done
 }
 
+fn few_good_releases_are_stopped(routes: u64, fault: Fault, noticed_min: usize) {
+    let ends = Vec::from_iter((0..5_000).map(|seed| (seed, roll_out(seed, routes, Fault::None))));
+    let [back, paused] = [End::Back, End::Paused].map(|wanted| {
+        Vec::from_iter(ends.iter().filter(|(_, end)| *end == wanted).map(|(seed, _)| seed))
+    });
+    std::println!("false rollbacks: {back:?}\nfalse pauses: {paused:?}");
+    let noticed = (0..100).filter(|seed| roll_out(*seed, routes, fault) == End::Back).count();
+    std::println!("bad releases that go back: {noticed} of 100");
+    assert!(back.len() <= 5 && paused.len() <= 25 && noticed > noticed_min);
+}
+
 #[test]
 fn of_5000_good_releases_at_most_5_go_back_and_25_pause() {
-    let ends = Vec::from_iter((0..5_000).map(|seed| roll_out(seed, 0)));
-    let seeds = |end| {
-        Vec::from_iter(
-            (0..).zip(&ends).filter(|(_, it)| **it == end).map(|(seed, _): (u64, _)| seed),
-        )
-    };
-    let (back, paused) = (seeds(End::Back), seeds(End::Paused));
-    std::println!("false rollbacks: {back:?}\nfalse pauses: {paused:?}");
-    assert!(back.len() <= 5 && paused.len() <= 25, "the seeds {back:?} and {paused:?}");
-    let noticed = (0..100).filter(|seed| roll_out(*seed, 1_000) == End::Back).count();
-    assert!(noticed > 60, "of 100 releases that fail every request, only {noticed} go back");
+    few_good_releases_are_stopped(0, Fault::EveryRequest, 60);
+}
+
+/// Three of seven sites are too quiet to ask for the broken route more than twice.
+#[test]
+fn of_5000_good_releases_with_200_routes_at_most_5_go_back_and_25_pause() {
+    few_good_releases_are_stopped(200, Fault::OneRoute, 40);
 }

@@ -190,7 +190,7 @@ fn the_forms_of_the_fifth_level_are_pinned() {
         RunReport::Killed((mesh.new, "late".to_owned())),
     ));
     let remark = Remark { effect: Effect::Uncounted, problem: "line".into(), fix: "edit".into() };
-    let site = Site { host: Some("shop.example".into()), is_https: true, front_page: None };
+    let site = Site { host: Some("shop.example".into()), is_https: true, ..Site::default() };
     let visit =
         VisitReport { doubted: vec!["/".into()], is_unreached: true, ..VisitReport::default() };
     let service = ServiceReport { visit, ..ServiceReport::new(None, Condition::Absent) };

@@ -1,0 +1,71 @@
+//! Visits of the real site, as the daemon beside a balancer with routes makes them.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use baton_protocol::agent::visit::real_site::{Side, SiteOrder, SiteVisit};
+use baton_protocol::agent::visit::{Answer, Site, Tour};
+use baton_protocol::node::Input;
+
+use crate::engine::daemon_events::News;
+use crate::engine::event::{Event, Host};
+use crate::engine::world::World;
+use crate::host::balancer::Balancer;
+use crate::host::store::ReleaseBehavior;
+use crate::host::users::Breaks;
+use crate::run::mesh::group;
+
+/// Longest time of a visit.
+const VISIT_WITHIN: Duration = Duration::from_millis(600);
+
+impl World {
+    /// Tells the daemon beside the balancer of the site, unless it knows.
+    pub(super) fn announce_site(&mut self, host: Host) {
+        let is_unknown = self.hosts[host]
+            .daemon
+            .as_ref()
+            .is_some_and(|daemon| daemon.agent().site(&group()).is_none());
+        if is_unknown && self.load().is_some_and(|load| load.routes > 0) {
+            self.feed(host, Input::Site(group(), Some(Site::default())));
+        }
+    }
+
+    /// Whether users get a release that errs, and no other.
+    pub(crate) fn only_errs(&self) -> bool {
+        let mut targets = self.balancer.iter().flat_map(Balancer::targets).peekable();
+        targets.peek().is_some()
+            && targets.all(|(host, slot)| self.behavior(host, slot) == Some(ReleaseBehavior::Errs))
+    }
+
+    /// Asks one instance of each release for the front page.
+    pub(crate) fn visit_real_site(&mut self, visitor: Host, order: &SiteOrder) {
+        let new = self
+            .judge
+            .newest()
+            .groups()
+            .get(&group())
+            .and_then(|group| group.active())
+            .map(|rollout| rollout.release);
+        let can_break = self.load().is_some_and(|load| {
+            load.breaks == Breaks::RealSite && (self.around.has_been_alone || !load.is_late)
+        });
+        let tours = self.balancer.iter().flat_map(Balancer::targets).filter_map(|(host, slot)| {
+            let machine = &self.hosts[host];
+            let slot = if machine.shares_socket() { machine.service.slot } else { slot };
+            let side =
+                if Some(machine.instance(slot).release()?) == new { Side::New } else { Side::Old };
+            let is_broken = can_break
+                && (self.now < self.around.burst.1
+                    || self.behavior(host, slot) == Some(ReleaseBehavior::Errs));
+            let answer = if is_broken { Answer::Loop } else { self.front_page(host, slot) };
+            order.sides.contains_key(&side).then(|| (side, Tour::of_front_page("/", answer)))
+        });
+        let visit = Box::new(SiteVisit {
+            id: order.id,
+            tours: BTreeMap::from_iter(tours).into_iter().collect(),
+            ..SiteVisit::default()
+        });
+        let (delay, daemon_run) = (self.within(VISIT_WITHIN), self.hosts[visitor].daemon_run);
+        self.after(delay, Event::News(visitor, News::SiteVisited { daemon_run, visit }));
+    }
+}

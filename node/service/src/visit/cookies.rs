@@ -1,0 +1,32 @@
+//! Cookies of one page view. A visit stays on one site and lasts for seconds, so their attributes do not matter.
+
+use std::collections::BTreeMap;
+
+/// Bytes of all cookies. nginx refuses a header of 8 KB by default.
+const BYTES_MAX: usize = 6_000;
+
+/// Value of each cookie.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Cookies(BTreeMap<String, String>);
+
+impl Cookies {
+    /// Takes a line `Set-Cookie`. An empty value removes the cookie.
+    pub(super) fn set(&mut self, line: &str) {
+        let pair = line.split(';').next().unwrap_or_default();
+        let Some((name, value)) = pair.split_once('=') else { return };
+        self.0.remove(name.trim());
+        if !value.trim_matches([' ', '"']).is_empty()
+            && self.header().unwrap_or_default().len() + pair.len() <= BYTES_MAX
+        {
+            self.0.insert(name.trim().to_owned(), value.trim().to_owned());
+        }
+    }
+
+    /// Returns the value of the header `Cookie`.
+    pub(super) fn header(&self) -> Option<String> {
+        self.0
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .reduce(|all, next| format!("{all}; {next}"))
+    }
+}
