@@ -56,6 +56,7 @@ commands! {
     roll_back(group) => "baton rollback -g {group}",
     show_rollout(group) => "baton rollout show -g {group}",
     unadopt(group) => "baton unadopt -g {group}",
+    undo_settings(group) => "baton env undo -g {group}",
     upgrade() => "baton upgrade FILE",
     allow_haproxy() => "setsebool -P haproxy_connect_any on",
     change_owner(user, path) => "chown {user} {path}",

@@ -160,7 +160,9 @@ impl Readiness {
             (None, Probe::Tcp(_) | Probe::Command(_) | Probe::Nothing(())) => site.is_some(),
         };
         let front = Site::front_page_of(site);
-        let further = self.pages.iter().flatten().filter(|it| *it != front).cloned();
+        // A site whose probe asks for its login may have no other page that shows its styles.
+        let login = || Vec::from_iter(self.probe.path().filter(|path| path.contains("login")));
+        let further = self.pages.clone().unwrap_or_else(login).into_iter().filter(|it| it != front);
         is_on.then(|| [front.to_owned()].into_iter().chain(further).collect())
     }
 

@@ -158,11 +158,12 @@ impl Evidence {
             }
             for (id, server, service) in self.balanced(now, fleet, (name, group), watcher) {
                 let updated = service
-                    .zip(group.active())
+                    .zip(group.unsettled())
                     .and_then(|((it, _), rollout)| as_updated(it, rollout));
                 let service = service.map(|(it, ports)| (updated.as_ref().unwrap_or(it), ports));
                 history.read(second(now), id, server, service, |counted| {
-                    let active = group.active().filter(|rollout| rollout.counted_as() == counted);
+                    let active =
+                        group.unsettled().filter(|rollout| rollout.counted_as() == counted);
                     Some(fleet.intended(active.map_or(counted, |rollout| rollout.release)))
                 });
             }
@@ -190,7 +191,7 @@ impl Evidence {
 }
 
 /// Returns the report of a service that has the new settings of a rollout, as if these were another release.
-pub(super) fn as_updated(service: &ServiceReport, rollout: &Rollout) -> Option<ServiceReport> {
+pub fn as_updated(service: &ServiceReport, rollout: &Rollout) -> Option<ServiceReport> {
     let is_updated =
         rollout.is_of_settings() && rollout.settings.as_ref()?.to == service.settings.revision;
     is_updated.then(|| ServiceReport { release: Some(rollout.counted_as()), ..service.clone() })

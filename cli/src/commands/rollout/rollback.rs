@@ -13,6 +13,7 @@ use super::{confirm, latest, order, past};
 use crate::options::group::GroupOption;
 use crate::options::shared::Shared;
 use crate::options::value::parse_duration;
+use crate::provision::settings::view_of;
 use crate::terminal::output::tell_line;
 use crate::views::rollout::follow;
 
@@ -100,6 +101,15 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             Exit::RolledBack if !is_return => Ok(Exit::Done),
             other => Ok(other),
         };
+    }
+    if to.is_none()
+        && last.phase == RolloutState::Aborted
+        && view_of(shared, &group).await.is_ok_and(|view| view.has_aborted_change())
+    {
+        return Err(Failed::refused(format!(
+            "the {} was aborted. To take it back: baton env undo -g {group}. For an earlier release, add --to VERSION",
+            last.title()
+        )));
     }
     let version = match to {
         Some(version) => version,

@@ -63,6 +63,7 @@ impl Status {
             0 if rollouts().any(|it| it.awaits_approval) => {
                 "A rollout awaits your approval".to_owned()
             }
+            0 if rollouts().any(|it| it.suspicion.is_some()) => "A rollout is in doubt".to_owned(),
             0 if troubles().any(|it| it != Trouble::GoingBack) => {
                 "Not every server is known to serve".to_owned()
             }

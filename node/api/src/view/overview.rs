@@ -93,6 +93,14 @@ impl fmt::Display for ServiceState {
 }
 
 impl GroupView {
+    /// Whether a change of settings alone was aborted, and has been neither completed nor taken back.
+    pub fn has_aborted_change(&self) -> bool {
+        let aborted =
+            self.last_rollout.as_ref().filter(|last| last.phase == super::RolloutState::Aborted);
+        aborted.is_some_and(|last| last.changed_alone().is_some())
+            && !self.settings.pending.is_empty()
+    }
+
     /// Returns whether a service runs another version than that of the last complete rollout.
     pub fn is_ahead(&self, service: &ServiceView) -> bool {
         service.version.is_some() && service.version != self.version

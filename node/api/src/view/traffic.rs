@@ -8,6 +8,7 @@ use baton_protocol::agent::requests::RequestCount;
 use baton_protocol::coordinator::errors::history::{answering_release, second};
 use baton_protocol::coordinator::errors::symptom::Symptom;
 use baton_protocol::coordinator::evidence::Evidence;
+use baton_protocol::coordinator::users::as_updated;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::canary::Weight;
 use baton_protocol::fleet::findings::{Coverage, ErrorRecord, GuardResult};
@@ -139,8 +140,10 @@ fn versions(
             Weighting::Scaled { configured } => configured,
             Weighting::Ignored { .. } => Weight::FULL.0.into(),
         };
-        let release =
-            service.and_then(|(service, ports)| answering_release(service, ports, id.slot, server));
+        let release = service.and_then(|(service, ports)| {
+            let updated = group.unsettled().and_then(|rollout| as_updated(service, rollout));
+            answering_release(updated.as_ref().unwrap_or(service), ports, id.slot, server)
+        });
         *weights.entry(release).or_default() += u64::from(weight);
     }
     let all: u64 = weights.values().sum();

@@ -261,6 +261,11 @@ fn of_rollout(group: &GroupView, rollout: &RolloutView) -> Option<Finding> {
                     .fix(Fix::roll_back(name).hint("deploy a release, or go back")),
             )
         }
+        RolloutState::Aborted if group.has_aborted_change() => Some(
+            FindingKind::Rollout
+                .of_group(name, format!("the {what} was aborted, and some servers may have it"))
+                .fix(Fix::undo_settings(name).hint("to take it back")),
+        ),
         _ => None,
     }
 }

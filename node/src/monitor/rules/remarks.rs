@@ -109,7 +109,7 @@ impl Notices {
             );
             self.advice(text);
         }
-        if !group.settings.pending.is_empty() {
+        if !group.settings.pending.is_empty() && !group.has_aborted_change() {
             let names = named(&Vec::from_iter(group.settings.pending.iter().cloned()));
             self.advice(format!("{name}: a change of {names} waits for the next deployment; to apply it now: {restart}"));
         }
@@ -131,7 +131,10 @@ impl Notices {
         let (RolloutView { group: name, version, .. }, what) = (rollout, rollout.title());
         match rollout.phase {
             RolloutState::Forward | RolloutState::RollingBack => {
-                self.activity(format!("{name}: {what}: {}", rollout.progress()))
+                self.activity(format!("{name}: {what}: {}", rollout.progress()));
+                if let Some(why) = &rollout.suspicion {
+                    self.activity(format!("{name}: it waits for more requests: {why}"));
+                }
             }
             RolloutState::Paused if rollout.awaits_approval => {
                 self.activity(format!(

@@ -64,9 +64,14 @@ impl Rollout {
 }
 
 impl Group {
+    /// Returns the last rollout, if it is under way or was aborted.
+    pub fn unsettled(&self) -> Option<&Rollout> {
+        self.rollouts.last().filter(|rollout| !rollout.is_settled())
+    }
+
     /// Returns the revision that the last rollout has brought to some servers, and has neither completed nor taken back.
     fn on_trial(&self) -> Option<(ReleaseId, RevisionId)> {
-        let last = self.rollouts.last().filter(|it| !it.is_settled())?;
+        let last = self.unsettled()?;
         let step = last
             .settings
             .as_ref()

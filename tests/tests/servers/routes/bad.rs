@@ -113,3 +113,17 @@ fn without_an_old_server_one_returns_and_tells_a_bad_release_from_an_outage() {
         (["v4"; 2].map(String::from), 0)
     );
 }
+
+#[test]
+fn an_aborted_change_of_a_variable_is_a_problem_until_it_is_undone() {
+    let Some(shop) = Shop::open() else { return };
+    shop.deploy("v2", &format!("if (process.env.BAD) {POSTS_FAIL}"), "", 0);
+    shop.send("3 GET /, 1 POST /cart");
+    shop.await_answers("POST .* 200", 10);
+    shop.typed("baton group set web --on-failure pause; echo 1 | baton env set BAD", 4);
+    let status = shop.typed("baton rollout abort; baton status", 0);
+    assert!(status.contains("env undo") && !status.contains("restart -g"), "{status}");
+    assert!(shop.typed("baton rollback", 2).contains("env undo"));
+    shop.typed("baton env undo", 0);
+    shop.typed("curl -sfd x web1:8000/cart && curl -sfd x web2:8000/cart", 0);
+}
