@@ -103,6 +103,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         }
         Mutant::FailedSettingsStay
         | Mutant::SecretForAnyMember
+        | Mutant::UnequalServerStarts
         | Mutant::VariablesByAnyOperator => {
             return Options { hosts: 5, settings: true, ..Options::default() };
         }
@@ -120,7 +121,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 104] = [
+pub const MUTANTS: [Mutant; 105] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -216,6 +217,7 @@ pub const MUTANTS: [Mutant; 104] = [
     Mutant::FailedSettingsStay,
     Mutant::StaleSettingsStay,
     Mutant::SecretForAnyMember,
+    Mutant::UnequalServerStarts,
     Mutant::VariablesByAnyOperator,
     Mutant::VisitIgnored,
     Mutant::SharedPageBlamed,

@@ -196,6 +196,8 @@ pub enum Mutant {
     StaleSettingsStay,
     /// A member that has joined a group by itself gets its secrets.
     SecretForAnyMember,
+    /// A new server starts although it lacks the group's own lines.
+    UnequalServerStarts,
     /// An operator who may not release a service sets its variables.
     VariablesByAnyOperator,
     /// A key that may only deploy promotes its rollout whatever that waits for.

@@ -114,7 +114,7 @@ impl Command {
             | Self::Import(_)
             | Self::Env(env::Command::Import { .. })
             | Self::Server(server::Arguments { command: Some(server::Command::Add(_)) })
-            | Self::Group(group::Command::Create(_))
+            | Self::Group(group::Command::Create(_) | group::Command::Remove(_))
             | Self::Adopt(_)
             | Self::Upgrade(_)
             | Self::Doctor
@@ -122,7 +122,6 @@ impl Command {
 
             Self::Guard(_) => NamedServer(Feed::Own),
             Self::Join(_)
-            | Self::Recover(_)
             | Self::Config(config::Command::Set { value: None, .. })
             | Self::Key(key::Command::Use) => NamedServer(Feed::Secret),
             Self::Leave(_)
@@ -140,7 +139,7 @@ impl Command {
             | Self::Release(release::Command::Scrub(_))
             | Self::Scrub(_) => NamedServer(Feed::Nothing),
 
-            Self::Env(env::Command::Set { .. }) => AnyServer(Feed::Secret),
+            Self::Env(env::Command::Set { .. }) | Self::Recover(_) => AnyServer(Feed::Secret),
             Self::Env(
                 env::Command::Unset { .. } | env::Command::Undo { .. } | env::Command::List { .. },
             )
@@ -173,10 +172,7 @@ impl Command {
             | Self::Top(_)
             | Self::Rollout(_)
             | Self::Group(
-                group::Command::Set(_)
-                | group::Command::List
-                | group::Command::Show { .. }
-                | group::Command::Remove(_),
+                group::Command::Set(_) | group::Command::List | group::Command::Show { .. },
             )
             | Self::Token(_)
             | Self::Task(_)

@@ -30,6 +30,8 @@ pub struct DomainOptions {
     /// Files in PEM with a certificate of your own, its chain and its key, separated by commas; or none, to let certbot get certificates.
     #[arg(long, value_name = "FILE", value_delimiter = ',')]
     certificate: Vec<PathBuf>,
+    #[command(flatten)]
+    pub lines: super::lines::LinesOption,
 }
 
 /// Value of `--domain`; `None` for the word none.
@@ -59,7 +61,7 @@ pub enum Merge {
 }
 
 impl DomainOptions {
-    /// Returns whether any of the options is given.
+    /// Returns whether `--domain` or `--certificate` is given.
     pub fn are_given(&self) -> bool {
         !self.domains.is_empty() || !self.certificate.is_empty()
     }
@@ -128,7 +130,11 @@ impl DomainOptions {
         let before = view.map(|it| it.settings.clone()).unwrap_or_default();
         let domains = match self.applied_to(&before.domains, merge)? {
             Some(domains) => domains,
-            None if new.is_empty() || before.domains.names.is_empty() => return Ok(None),
+            None if (new.is_empty() && !self.lines.is_given())
+                || before.domains.names.is_empty() =>
+            {
+                return Ok(None);
+            }
             None => before.domains.clone(),
         };
         // The mesh would refuse this, but only after the servers have been changed.
@@ -154,7 +160,7 @@ impl DomainOptions {
         }
         let is_off = |name: &String| view.is_some_and(|it| it.front.off.contains(name));
         let (off, others): (Vec<_>, Vec<_>) = before.balancers.iter().cloned().partition(is_off);
-        if self.are_given() {
+        if self.are_given() || self.lines.is_given() {
             off.iter().for_each(|it| {
                 tell_line(&format!("warning: {it} is off. Repeat this command when it is back"))
             });

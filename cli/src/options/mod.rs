@@ -3,6 +3,7 @@
 pub mod behind;
 pub mod domain;
 pub mod group;
+pub mod lines;
 pub mod node_config;
 pub mod shared;
 pub mod source;

@@ -3,7 +3,9 @@
 pub mod balancers;
 pub mod deployers;
 pub mod founding;
+pub mod lines;
 pub mod preparation;
 pub mod proxies;
+pub mod removal;
 pub mod settings;
 pub mod succession;

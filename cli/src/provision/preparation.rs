@@ -1,11 +1,14 @@
 //! Preparation of servers for a group, by the person's own `ssh` and `sudo`: one plan for all, one question, and then the changes.
 
 use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use baton_api::exit::Failed;
+use baton_api::view::Status;
 use baton_protocol::fleet::settings::definition::GroupKind;
+use baton_protocol::fleet::settings::lines::Lines;
 use baton_protocol::id::{GroupName, NodeName};
 use baton_provision::preparation::model::Model;
 use baton_provision::preparation::{Request, Shown};
@@ -25,14 +28,36 @@ use crate::terminal::output::{is_affirmed, printable, tell_line};
 const SERVERS_AT_ONCE: usize = 8;
 
 /// Pause after the reload of a daemon. Its health path has failed meanwhile, and a balancer must take the server back before the next one fails.
-const RELOAD_PAUSE: Duration = Duration::from_secs(3);
+pub const RELOAD_PAUSE: Duration = Duration::from_secs(3);
 
-/// Options about changes to servers.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Consent {
+/// Options by which a script agrees to changes.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Yes {
     /// Make the changes to the servers without asking.
     #[arg(long, short)]
     pub yes: bool,
+    /// Let --yes also write the group's own lines from the mesh, if they have this hash. Separate several by commas.
+    #[arg(long, value_name = "HASH", value_delimiter = ',')]
+    accept_lines: Vec<String>,
+}
+
+impl Yes {
+    /// Returns the state before any question. The command may have lines of its `own`.
+    pub fn agreement(&self, own: Option<&Lines>) -> Agreement {
+        let hashes = self
+            .accept_lines
+            .iter()
+            .map(|hash| hash.trim().to_ascii_lowercase())
+            .chain(own.map(Lines::hash));
+        Agreement { is_given: self.yes, seen: BTreeSet::new(), lines: hashes.collect() }
+    }
+}
+
+/// Options about changes to servers.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Consent {
+    #[command(flatten)]
+    pub given: Yes,
     /// Log in to no server, because each has been prepared already, as by baton server prepare.
     #[arg(long, conflicts_with = "yes")]
     prepared: bool,
@@ -40,7 +65,7 @@ pub struct Consent {
 
 impl Consent {
     /// Returns whether this command has to prepare servers. A laptop does that before it passes the command on.
-    pub fn prepares(self) -> bool {
+    pub fn prepares(&self) -> bool {
         !self.prepared && !relay::is_relayed()
     }
 }
@@ -102,6 +127,28 @@ pub async fn members(
     Ok(servers)
 }
 
+/// Returns the members of a group that a change of its lines must reach. A silent one gets a problem once it is back.
+pub async fn present_members(
+    mesh: &Mesh,
+    status: &Status,
+    group: &GroupName,
+) -> Result<Vec<NodeName>, Failed> {
+    let members = mesh
+        .nodes()
+        .await?
+        .into_iter()
+        .filter(|node| node.groups.iter().any(|name| name == group.as_str()));
+    let (silent, present): (Vec<_>, Vec<_>) =
+        members.partition(|node| super::lines::is_silent(status, &node.name));
+    silent.iter().for_each(|node| {
+        tell_line(&format!(
+            "warning: {} is silent, and keeps its lines. Repeat this command when it is back",
+            node.name
+        ))
+    });
+    present.iter().map(|node| node.name.parse().map_err(Failed::error)).collect()
+}
+
 /// Asks a server what a group needs there.
 pub async fn model(shared: &Shared, group: &GroupName, server: &str) -> Result<Model, Failed> {
     enter(shared, server).await?.take(Step::Describe(group.clone())).await
@@ -113,15 +160,16 @@ pub struct Agreement {
     is_given: bool,
     /// Changes and notes that the person has read.
     seen: BTreeSet<String>,
-}
-
-impl From<bool> for Agreement {
-    fn from(yes: bool) -> Self {
-        Self { is_given: yes, seen: BTreeSet::new() }
-    }
+    /// Hashes of the own lines that may be written. A stolen key could have put others into the mesh, and nginx reads them as root.
+    lines: BTreeSet<String>,
 }
 
 impl Agreement {
+    /// Whether a person is there to answer.
+    pub fn can_ask(&self) -> bool {
+        !self.is_given && std::io::stdin().is_terminal()
+    }
+
     /// Asks the question of [`prepare`] before `new` machines get baton, and before a `dead` server is removed.
     pub async fn ask_first(
         &mut self,
@@ -129,7 +177,8 @@ impl Agreement {
         (new, requests): (&Connected, &[Request]),
         dead: Option<&NodeName>,
     ) -> Result<(), Failed> {
-        if self.is_given {
+        let mut lines = requests.iter().filter_map(|request| request.lines.as_ref());
+        if self.is_given && lines.all(|lines| self.lines.contains(&lines.hash)) {
             return Ok(());
         }
         let (known, mut new) = (plans(members).await?, new.preview(requests).await?);
@@ -156,7 +205,7 @@ impl Agreement {
             }
         }
         let is_new = |text: &&String| !self.seen.contains(*text);
-        for (Shown { changes, notes }, names) in alike {
+        for (Shown { changes, notes, .. }, names) in alike {
             let names = names.join(", ");
             let changes = changes
                 .iter()
@@ -173,13 +222,23 @@ impl Agreement {
         self.seen.extend(
             plans.iter().flat_map(|(_, plan)| plan.changes.iter().chain(&plan.notes)).cloned(),
         );
+        let hashes = BTreeSet::from_iter(plans.iter().flat_map(|(_, plan)| plan.lines.clone()));
+        let accept = (!hashes.is_subset(&self.lines))
+            .then(|| format!(" --accept-lines {}", Vec::from_iter(hashes.clone()).join(",")));
+        if let Some(accept) = accept.as_ref().filter(|_| self.is_given) {
+            return Err(Failed::refused(format!(
+                "no server was prepared, because --yes alone writes no lines from the mesh. If those above are yours, add{accept}"
+            )));
+        }
         if !self.is_given && plans.iter().any(|(_, plan)| !plan.changes.is_empty()) {
             if !is_affirmed("Make these changes?") {
-                return Err(Failed::refused(
-                    "no server was prepared. To agree in a script, add --yes",
-                ));
+                return Err(Failed::refused(format!(
+                    "no server was prepared. To agree in a script, add --yes{}",
+                    accept.unwrap_or_default()
+                )));
             }
             self.is_given = true;
+            self.lines.extend(hashes);
         }
         Ok(())
     }
@@ -202,11 +261,11 @@ pub async fn prepare(
     shared: &Shared,
     servers: Vec<Server>,
     request: impl Fn(&Server) -> Request,
-    agreement: impl Into<Agreement>,
+    mut agreement: Agreement,
 ) -> Result<bool, Failed> {
     let plans =
         plans(servers.iter().map(|server| (server.clone(), request(server))).collect()).await?;
-    agreement.into().ask(&plans)?;
+    agreement.ask(&plans)?;
     let (mut names, mut at_once, mut in_turn) = (Vec::new(), Vec::new(), Vec::new());
     for (server, (name, shown)) in
         servers.into_iter().zip(plans).filter(|(_, (_, plan))| !plan.changes.is_empty())

@@ -10,10 +10,12 @@ use baton_api::text::overriding;
 use baton_api::view::{GroupView, Outlook, ServiceState, named};
 use baton_deploy::plan::planned;
 use baton_deploy::wait::wait;
+use baton_node::monitor::rules;
 use baton_protocol::id::{GroupName, NodeName};
 use serde_json::json;
 use tokio::time::sleep;
 
+use crate::laptop::relay;
 use crate::options::shared::Shared;
 use crate::options::value::parse_duration;
 use crate::terminal::output::{done, tell_line};
@@ -27,6 +29,9 @@ const DOWN_AT_MOST: Duration = Duration::from_secs(120);
 
 /// The same once its service is known to fail. Its restarts take half a minute.
 const FAILS_AT_MOST: Duration = Duration::from_secs(40);
+
+/// The same while it lacks lines or storage. It compares itself anew within this time.
+const HELD_AT_MOST: Duration = Duration::from_secs(8);
 
 /// Time for new servers to fetch the release and to prove it.
 const SERVING_WITHIN: Duration = Duration::from_secs(3600);
@@ -251,7 +256,7 @@ pub async fn await_serving(
 ) -> Result<String, Failed> {
     let names = Vec::from_iter(servers.iter().map(NodeName::to_string));
     let (mut down_since, until) = (None, Instant::now() + SERVING_WITHIN);
-    let (mut causes, mut failing_since) = (Causes::default(), None);
+    let (mut causes, mut failing_since, mut held_since) = (Causes::default(), None, None);
     loop {
         let status = shared.client().status().await.ok().filter(|it| it.silent.is_some());
         let view = status.and_then(|it| it.groups.into_iter().find(|it| it.name == group.as_str()));
@@ -263,6 +268,16 @@ pub async fn await_serving(
         let down = Vec::from_iter(names.iter().filter(is_down).cloned());
         down_since = down_since.or(Some(Instant::now())).filter(|_| !down.is_empty());
         if let Some(view) = view {
+            let held = view.held.iter().filter(|(name, _)| names.contains(name));
+            let held = Vec::from_iter(
+                held.filter_map(|(name, lack)| rules::held(group.as_str(), name, lack)),
+            );
+            held_since = held_since.or(Some(Instant::now())).filter(|_| !held.is_empty());
+            if held_since.is_some_and(|since| since.elapsed() >= HELD_AT_MOST) {
+                let lines =
+                    Vec::from_iter(held.iter().flat_map(|finding| finding.lines(relay::reader())));
+                return Err(Failed { exit: Exit::Paused, message: lines.join("\n") });
+            }
             let mut obstacles = view.obstacles.iter().filter(|(name, _)| names.contains(name));
             for (name, obstacle) in obstacles.clone() {
                 causes

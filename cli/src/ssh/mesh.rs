@@ -3,18 +3,20 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use baton_api::caller::person;
 use baton_api::exit::Failed;
-use baton_api::systemctl::{DAEMON_UNIT, systemctl};
+use baton_api::settings::LinesRequest;
 use baton_api::view::{NodeView, Status};
 use baton_backup::import;
 use baton_host::keys;
 use baton_node::monitor::rules::{Observations, WordedFinding, connections};
+use baton_protocol::fleet::settings::lines::Lines;
 use baton_protocol::id::{ChunkHash, GroupName, KeyId, KeyName, NodeName};
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::Rights;
 use baton_provision::admission::{credential, token};
 use baton_provision::preparation::model::Model;
-use baton_provision::preparation::{Plan, Request, Shown, front};
+use baton_provision::preparation::{Request, Shown, carry_out, front, plan};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -68,6 +70,11 @@ impl Mesh {
             Self::Here(shared) => {
                 serde_json::from_value(step.take(shared).await?).map_err(Failed::error)
             }
+            Self::There(server)
+                if matches!(step, Step::Plan(_) | Step::Prepare { .. } | Step::Undo(_)) =>
+            {
+                super::progress::ask(server, "setup-step", &json!(step).to_string())
+            }
             Self::There(server) => server.ask("setup-step", Input::Text(&json!(step).to_string())),
         }
     }
@@ -108,6 +115,16 @@ pub enum Step {
     Plan(Box<Request>),
     /// Makes those changes, if they still are the ones that were shown.
     Prepare { request: Box<Request>, shown: Shown, reloads: bool },
+    /// Undoes those for a removed group. Gives what stays.
+    Undo(GroupName),
+    /// Gives the own lines that the mesh has for a group, if this server can read them.
+    StoredLines(GroupName),
+    /// Gives those on this server's disk.
+    LinesHere(GroupName),
+    /// Replaces those of the mesh.
+    StoreLines { group: GroupName, lines: Lines, dry_run: bool },
+    /// Gives the setup of each server that answers.
+    LocalSetups,
 }
 
 impl Step {
@@ -146,27 +163,37 @@ impl Step {
             Self::CancelBuild(upload) => {
                 baton_deploy::job::cancel(upload).await.map(|()| Value::Null)?
             }
+            Self::Undo(group) => json!(crate::provision::removal::undo_here(shared, &group).await?),
+            Self::StoredLines(group) => json!(stored_lines(shared, &group).await?),
+            Self::LinesHere(group) => json!(baton_host::line_files::here(&group)),
+            Self::StoreLines { group, lines, dry_run } => caller
+                .client
+                .set_lines(&group, &LinesRequest { lines, dry_run, person: person() })
+                .await
+                .map(|_| Value::Null)?,
+            Self::LocalSetups => {
+                let servers = Observations::collect(&caller.client).await?.health.nodes;
+                Value::from_iter(
+                    servers.into_iter().map(|server| (server.node, json!(server.local_setup))),
+                )
+            }
             Self::Plan(request) => {
-                json!(block_in_place(|| Plan::of(&request)).map_err(Failed::refused)?.shown())
+                json!(block_in_place(|| plan(&request)).map_err(Failed::refused)?)
             }
             Self::Prepare { request, shown, reloads } => {
-                block_in_place(|| prepare(&request, &shown, reloads)).map_err(Failed::error)?;
+                block_in_place(|| carry_out(&request, &shown, reloads)).map_err(Failed::error)?;
                 Value::Null
             }
         })
     }
 }
 
-fn prepare(request: &Request, shown: &Shown, reloads: bool) -> Result<(), String> {
-    let plan = Plan::of(request)?;
-    if plan.shown().changes != shown.changes {
-        return Err("the server has changed since its plan was shown".to_owned());
-    }
-    plan.carry_out()?;
-    match reloads && systemctl(&["is-active", DAEMON_UNIT]).is_ok() {
-        true => systemctl(&["reload", DAEMON_UNIT]),
-        false => Ok(()),
-    }
+/// Returns the lines that this server's daemon can read.
+async fn stored_lines(shared: &Shared, group: &GroupName) -> Result<Option<Lines>, Failed> {
+    let Some(file) = shared.client().lines_file(group).await? else { return Ok(None) };
+    let read = std::fs::read(&file).and_then(|bytes| std::fs::remove_file(&file).map(|()| bytes));
+    read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+        .map_err(|error| Failed::error(format!("{}: {error}", file.display())))
 }
 
 async fn complete(shared: &Shared) -> Result<Status, Failed> {

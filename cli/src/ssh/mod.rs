@@ -3,6 +3,7 @@
 mod connection;
 pub mod login;
 pub mod mesh;
+mod progress;
 pub mod setup;
 pub mod shell;
 mod sudo;
@@ -144,7 +145,10 @@ impl Remote {
 
     /// Runs baton with these words as root, and reads its JSON.
     pub fn ask<T: DeserializeOwned>(&self, words: &str, input: Input<'_>) -> Result<T, Failed> {
-        let ended = self.run(&format!("exec baton {words} -o json"), input)?;
+        self.answer(&self.run(&format!("exec baton {words} -o json"), input)?)
+    }
+
+    fn answer<T: DeserializeOwned>(&self, ended: &Ended) -> Result<T, Failed> {
         if !ended.succeeded {
             return Err(ended.failure(&self.host));
         }

@@ -71,6 +71,11 @@ pub fn settings_lines(settings: &SettingsView) -> String {
                 .map(|it| format!("{}, at port {}", it.in_words(), it.port))
                 .unwrap_or_default(),
         ),
+        (
+            "own lines",
+            Vec::from_iter(settings.lines.iter().map(|part| format!("{part:?}").to_lowercase()))
+                .join(", "),
+        ),
         ("builder", settings.builder.clone().unwrap_or_default()),
         ("kind", settings.kind.map(|it| it.name().to_owned()).unwrap_or_default()),
         ("port", port(settings.port)),

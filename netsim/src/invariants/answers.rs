@@ -125,7 +125,7 @@ pub(super) fn lacks_right(
     let (Some(key), Err(Failure::Refused(_))) = (key, answer) else { return false };
     let rights = &key.credential().rights;
     match operation {
-        Operation::ChangeSettings(_) => rights.services.is_empty(),
+        Operation::ChangeSettings(_) | Operation::SetLines(_) => rights.services.is_empty(),
         Operation::Steer { group, .. } => !rights.groups.contains(group),
         _ => false,
     }
@@ -178,6 +178,8 @@ fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {
             order.group == *group && order.limits == *limits
         }
         (C::Settings(SettingsCommand::Change(change)), O::ChangeSettings(of)) => change == of,
+        (C::Settings(SettingsCommand::Lines(order)), O::SetLines(of)) => order == of,
+        (C::Settings(SettingsCommand::Parity(report)), O::ReportParity(of)) => report == of,
         (C::ExtendRights { node, .. }, O::ExtendRights { node: name, .. }) => {
             is_called(fleet, node, name)
         }

@@ -137,6 +137,8 @@ pub(crate) struct Judge {
     pub(crate) forged: Option<ReleaseId>,
     /// Servers that an operator has admitted to the group's secrets.
     pub(crate) admitted: BTreeSet<NodeId>,
+    /// Servers that have the group's own lines, or may start without them.
+    pub(crate) prepared: BTreeSet<NodeId>,
     answers: answers::Ledger,
     promises: durable::Promises,
     seats: seats::Seats,

@@ -14,7 +14,10 @@ use crate::run::mesh::group;
 /// Checks a command that has taken effect.
 pub(super) fn check_author(verified: &VerifiedCommand) -> Result<(), String> {
     let may_release = verified.operator.as_ref().is_some_and(|it| !it.rights.services.is_empty());
-    match matches!(verified.command, Command::Settings(SettingsCommand::Change(_))) && !may_release
+    match matches!(
+        verified.command,
+        Command::Settings(SettingsCommand::Change(_) | SettingsCommand::Lines(_))
+    ) && !may_release
     {
         true => Err("rule Secrets: a key that may release nothing sets a variable".to_owned()),
         false => Ok(()),
@@ -45,6 +48,14 @@ impl Judge {
     /// Checks the settings with which a service has just been told to start.
     pub(crate) fn starts_with(&mut self, host: Host, machine: &SimulatedHost, offer: &Offer) {
         let group = machine.daemon.as_ref().and_then(|it| it.fleet().groups().get(&group()));
+        // A server that has started before there were lines goes on.
+        if self.prepared.insert(machine.config.node)
+            && group.is_some_and(|it| it.settings.lines.is_some())
+        {
+            self.fail(&format!(
+                "rule Parity: the new host {host} starts without the group's lines"
+            ));
+        }
         if group.and_then(|it| it.active()).is_some_and(|it| it.is_back())
             && offer.on_trial.is_some()
         {

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use baton_protocol::fleet::settings::edit::Edit;
 use baton_protocol::fleet::settings::keys::Secret;
+use baton_protocol::fleet::settings::lines::Lines;
+use baton_protocol::fleet::settings::newcomers::{Parity, ParityReport};
 use baton_protocol::fleet::settings::revision::Activation;
 use baton_protocol::node::Operation;
 use baton_protocol::node::settings::OpenRevision;
@@ -95,6 +97,21 @@ impl Director {
         for host in [WITHOUT_RIGHT, 0].into_iter().filter(|_| self.options.settings) {
             let value = good_value(world);
             change(world, (Duration::ZERO, host), value, Activation::Now);
+            let lines =
+                Lines([("site/own.conf".to_owned(), Secret("deny all;".to_owned()))].into());
+            let key = SecretKey::from_seed(secret(&mut world.rng));
+            if let Ok(order) =
+                world.judge.newest().seal_lines(&group(), &lines, &key, "ann".to_owned())
+            {
+                world.after(
+                    Duration::ZERO,
+                    Event::Operate {
+                        host,
+                        operation: Box::new(Operation::SetLines(order)),
+                        tries: 0,
+                    },
+                );
+            }
         }
     }
 
@@ -138,6 +155,21 @@ impl Director {
         let may_correct = present.active().is_none() || fleet.awaits_correction(present);
         let is_stuck =
             fleet.permits().values().any(|it| it.failure().is_some()) && present.active().is_none();
+        let lines = present.settings.lines.as_ref().map(|lines| lines.key);
+        let nodes = world.hosts.iter().map(|machine| machine.config.node).enumerate();
+        for (own, node) in
+            Vec::from_iter(nodes.filter(|(_, node)| fleet.lack(present, *node).is_some()))
+        {
+            world.judge.prepared.insert(node);
+            let (host, parity) = if own % 2 == 0 {
+                (own, Parity::Equal)
+            } else {
+                (self.anybody(world), Parity::Waived)
+            };
+            let report =
+                ParityReport { group: group(), node, lines, parity, person: "ann".to_owned() };
+            ask(world, host, Operation::ReportParity(report));
+        }
         for (id, node) in strangers {
             world.judge.admitted.insert(id);
             let (rights, host) = (

@@ -196,6 +196,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::FailedSettingsStay
         | Mutant::StaleSettingsStay
         | Mutant::SecretForAnyMember
+        | Mutant::UnequalServerStarts
         | Mutant::VariablesByAnyOperator
         | Mutant::PortionByAnybody
         | Mutant::QuotaIgnored

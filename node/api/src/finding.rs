@@ -119,6 +119,8 @@ kinds! {
     Worker => "services", Warning, Both;
     /// A server gets no secrets.
     Unadmitted => "services", Warning, Both;
+    /// A server differs from what its group needs.
+    Drift => "services", Warning, Both;
     /// A service does not get a variable.
     Variables => "variables", Warning, Both;
     /// A unit is half given back.

@@ -48,6 +48,8 @@ commands! {
     new_token() => "baton token",
     notify() => "baton notify",
     override_permit(permit) => "baton rollout override {permit} --fenced --reason WHY",
+    prepare(group) => "baton server prepare -g {group}",
+    serve_as_is(server, group) => "baton server add {server} -g {group} --as-is",
     recover() => "baton recover",
     reload_config() => "baton config reload",
     renew_group(group) => "baton group create {group}",

@@ -82,6 +82,26 @@ pub struct NodeHealth {
     /// Error of each destination to which this node fails to send notifications.
     #[serde(default)]
     pub notification_errors: BTreeMap<String, String>,
+    /// Files and programs that each group needs here, and that are missing or differ.
+    #[serde(default)]
+    pub drift: BTreeMap<GroupName, Vec<String>>,
+    /// Setup that the mesh does not have.
+    #[serde(default)]
+    pub local_setup: LocalSetup,
+}
+
+/// Setup that only the disk of one server has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct LocalSetup {
+    /// Names of its destinations for notifications.
+    pub notifications: Vec<String>,
+    /// Arguments of `baton follow` for each group.
+    pub follows: BTreeMap<GroupName, Vec<String>>,
+    /// Files with a person's lines that each group does not have, such as site/deny.conf.
+    pub lines: BTreeMap<GroupName, Vec<String>>,
+    /// Removed groups that its configuration still names.
+    pub removed_groups: Vec<GroupName>,
 }
 
 /// File system of a server.

@@ -28,8 +28,8 @@ use super::request::{
     TaskRequest, TokenRequest, Which, WorkReport,
 };
 use super::settings::{
-    BalancerSetup, Builds, DefinitionRequest, Effects, SettingsChanged, SettingsRequest,
-    VariableView,
+    BalancerSetup, Builds, DefinitionRequest, Effects, LinesRequest, SettingsChanged,
+    SettingsRequest, VariableView,
 };
 use super::view::{
     AuditView, BalancerView, CredentialView, Deployers, Fetch, GateView, GroupView, JobView,
@@ -144,6 +144,12 @@ routes! {
     POST "/v1/groups/{group}/balancers/{name}" set_up_balancer(group, name) -> BalancerSetup;
     "Let a group do without the balancers that it has lost"
     DELETE "/v1/groups/{group}/lost-balancers" forget_balancers(group) with ByPerson -> Accepted;
+    "Replace the own lines for nginx and PHP"
+    POST "/v1/groups/{group}/lines" set_lines(group) with LinesRequest -> Accepted;
+    "Write those lines into a file that only the daemon's user can read; null if this node cannot read them"
+    POST "/v1/groups/{group}/lines/file" lines_file(group) -> Option<PathBuf>;
+    "Let a new server serve without the group's lines or shared storage"
+    POST "/v1/groups/{group}/as-is/{name}" waive_parity(group, name) with ByPerson -> Accepted;
     "Change vars and variables"
     POST "/v1/groups/{group}/settings" change_settings(group) with SettingsRequest -> SettingsChanged;
     "List the variables, without their values"

@@ -10,6 +10,7 @@ use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::settings::definition::{Builder, Domains, GroupKind};
 use baton_protocol::fleet::settings::edit::Reach;
 use baton_protocol::fleet::settings::keys::Secret;
+use baton_protocol::fleet::settings::lines::{LinePart, Lines};
 use baton_protocol::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
 use baton_protocol::node::Node;
 use baton_protocol::trust::release;
@@ -79,7 +80,19 @@ pub struct SettingsRequest {
     pub person: String,
 }
 
-/// Result of such a request.
+/// Request to replace the own lines of a group. It changes no file on any server.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct LinesRequest {
+    /// All files.
+    pub lines: Lines,
+    /// Whether only the key of this node is checked.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// Person who acts.
+    pub person: String,
+}
+
+/// Result of a request to change `vars` and variables.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SettingsChanged {
     /// Names that have changed. A server that cannot read the present values names all that were set.
@@ -117,6 +130,8 @@ pub struct SettingsView {
     pub domains: Domains,
     /// Outer balancer, if each server has its own nginx.
     pub behind: Option<Behind>,
+    /// Programs for which the mesh has a person's own lines.
+    pub lines: BTreeSet<LinePart>,
     /// Values of placeholders.
     pub vars: BTreeMap<String, String>,
     /// Names of the changed `vars` and variables that wait for a deployment or a restart.
@@ -206,6 +221,7 @@ impl SettingsView {
             separate_files: definition.layout.separate_files == Some(true),
             disposable: definition.disposable.clone().unwrap_or_default(),
             persist: definition.layout.persist,
+            lines: settings.lines.as_ref().map(|lines| lines.parts.clone()).unwrap_or_default(),
             vars: newest.vars.clone(),
             pending: match settings.is_pending() {
                 true => settings.revision(coming).differences(&newest),

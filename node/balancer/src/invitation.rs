@@ -16,6 +16,7 @@ use baton_api::settings::BalancerSetup;
 use baton_api::systemctl::systemctl;
 use baton_files::access::Access;
 use baton_host::config::Config;
+use baton_host::line_files;
 
 /// Configuration of HAProxy on Debian and on Red Hat.
 const HAPROXY_FILE: &str = "/etc/haproxy/haproxy.cfg";
@@ -45,6 +46,17 @@ impl Invitation {
             .is_some_and(|it| it.balancers.contains(&this.id()))
         {
             return Err(format!("no command {NOT_NAMED} {name}"));
+        }
+        if let Some(group) = group
+            .filter(|it| !it.watchers.contains(&this.id()) && !it.line_parts(this.id()).is_empty())
+        {
+            // The command asks again after these words, and another server passes the key on meanwhile.
+            let lines = this.lines(name).ok_or_else(|| format!("it cannot read the own lines, although a command {NOT_NAMED} {name}. Give them again: baton group set {name} --lines DIRECTORY"))?;
+            if !line_files::differing(name, &lines.only(&group.line_parts(this.id()))).is_empty() {
+                return Err(format!(
+                    "it lacks the group's own lines. Run there: baton server prepare -g {name}. To do without them, run there: baton lb nginx -g {name} --apply"
+                ));
+            }
         }
         match group
             .into_iter()

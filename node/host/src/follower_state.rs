@@ -34,6 +34,7 @@ pub fn load(data_dir: &Path, groups: &[GroupName]) -> Vec<FollowerState> {
     groups.iter().filter_map(load).collect()
 }
 
-fn path(data_dir: &Path, group: &GroupName) -> PathBuf {
+/// Returns the file with the state of a group's follower.
+pub fn path(data_dir: &Path, group: &GroupName) -> PathBuf {
     data_dir.join(format!("follow-{group}.json"))
 }

@@ -15,6 +15,7 @@ pub mod daemon;
 pub mod follower_state;
 pub mod kernel;
 pub mod keys;
+pub mod line_files;
 pub mod memory;
 pub mod mounts;
 pub mod nginx;

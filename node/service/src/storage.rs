@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::directory::Directory;
 use baton_host::config::GroupConfig;
 
+/// Numbers of NFS, CIFS, SMB 2, Ceph and FUSE in statfs(2).
+const REMOTE: [i128; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
+
 /// Number of one check. Each marker has a new name, because NFS remembers the names that it has not found.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Marker(pub u64);
@@ -23,6 +26,9 @@ pub struct Kept {
     pub place: Option<PathBuf>,
     /// Whether it lies on another file system than the system's own. Of servers that share it, at least one has mounted it.
     pub is_mounted: bool,
+    /// Whether its file system is one for networks.
+    #[serde(default)]
+    pub is_remote: bool,
     /// Whether the marker is there.
     pub has_marker: bool,
 }
@@ -66,8 +72,11 @@ impl Marker {
                 .as_deref()
                 .and_then(device)
                 .is_some_and(|it| Some(it) != device(Path::new("/")));
+            let system = real.as_ref().and_then(|real| rustix::fs::statfs(real).ok());
+            let is_remote =
+                system.is_some_and(|system| REMOTE.contains(&i128::from(system.f_type)));
             let has_marker = real.is_some_and(|it| it.join(self.name()).symlink_metadata().is_ok());
-            Kept { path, place, is_mounted, has_marker }
+            Kept { path, place, is_mounted, is_remote, has_marker }
         });
         kept.collect()
     }

@@ -20,6 +20,7 @@ mod nginx_errors;
 pub(crate) mod notifications;
 pub(crate) mod output;
 pub(crate) mod overview;
+mod parity;
 pub(crate) mod queries;
 pub(crate) mod query;
 pub mod rules;
@@ -88,6 +89,7 @@ impl Monitor {
         board.room.get_or_init(|| node.room.clone());
         tokio::spawn(nginx_errors::forward(Arc::clone(&board), config.balancer.nginx.clone()));
         let monitor = Self { node, events, notifier: board.notifier.clone(), board };
+        tokio::spawn(parity::report(monitor.node.clone()));
         tokio::spawn(survey::run(monitor.clone()));
         tokio::spawn(events::watch(monitor.clone(), config.monitoring.lost_after));
         tokio::spawn(monitor.notifier.clone().run(monitor.clone()));

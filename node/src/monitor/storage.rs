@@ -42,6 +42,11 @@ enum Step {
 }
 
 impl Question {
+    fn about(group: &GroupName) -> Self {
+        let marker = Marker(u64::try_from(since_1970().as_nanos()).unwrap_or_default());
+        Self { storage_of: group.clone(), marker, step: Step::Look }
+    }
+
     pub(super) fn answer(self, config: &Config, checks: &Arc<Semaphore>) -> QueryReply {
         let Self { storage_of, marker, step } = self;
         let (Ok(place), Some(settings)) =
@@ -119,9 +124,7 @@ pub(super) async fn check(
     group: &GroupName,
     servers: &[(NodeId, String)],
 ) -> Findings {
-    let marker = Marker(u64::try_from(since_1970().as_nanos()).unwrap_or_default());
-    let (question, mut findings) =
-        (Question { storage_of: group.clone(), marker, step: Step::Look }, Findings::default());
+    let (question, mut findings) = (Question::about(group), Findings::default());
     if servers.len() < 2 {
         return findings;
     }
@@ -150,6 +153,60 @@ pub(super) async fn check(
         findings.0.insert(path, finding);
     }
     findings
+}
+
+/// Returns a place that the `others` share and a `new` server lacks, and how many of them have answered; `None` if the new one has not.
+pub(super) async fn missing(
+    node: &NodeHandle,
+    group: &GroupName,
+    new: NodeId,
+    others: &[NodeId],
+) -> Option<(Option<PathBuf>, usize)> {
+    let question = Question::about(group);
+    let look = async || {
+        let answers = join_all(Vec::from_iter(
+            others.iter().map(|other| question.ask(node, *other, Step::Look)),
+        ))
+        .await;
+        Vec::from_iter(
+            others
+                .iter()
+                .copied()
+                .zip(answers)
+                .filter_map(|(other, answer)| Some((other, answer?))),
+        )
+    };
+    let (first, mut mounted) = (look().await, BTreeMap::new());
+    let mut answers = first.len();
+    for (other, all) in first {
+        mounted.extend(
+            all.into_iter()
+                .filter(|kept| kept.is_mounted)
+                .map(|kept| (kept.path.clone(), (other, kept))),
+        );
+    }
+    for (path, (writer, theirs)) in mounted {
+        question.ask(node, writer, Step::Put(path.clone())).await;
+        let (seen, own) = tokio::join!(look(), question.ask(node, new, Step::Look));
+        question.ask(node, writer, Step::Remove(path.clone())).await;
+        answers = answers.min(seen.len());
+        let sharing = seen
+            .iter()
+            .flat_map(|(_, all)| all)
+            .filter(|kept| kept.path == path && kept.has_marker)
+            .count();
+        let own = own?.into_iter().find(|kept| kept.path == path);
+        // The last of two servers has nobody to share with, so its file system tells.
+        if sharing > usize::from(!theirs.is_remote)
+            && !own.as_ref().is_some_and(|kept| kept.has_marker)
+        {
+            return Some((
+                Some(own.and_then(|kept| kept.place).or(theirs.place).unwrap_or(path)),
+                answers,
+            ));
+        }
+    }
+    Some((None, answers))
 }
 
 impl Findings {

@@ -4,8 +4,8 @@ use axum::Json;
 use axum::extract::State;
 
 use super::handlers::{
-    Monitored, Node, builds, events, groups, look, members, monitoring, plans, releases, rollouts,
-    settings, transfers,
+    Monitored, Node, builds, events, groups, lines, look, members, monitoring, plans, releases,
+    rollouts, settings, transfers,
 };
 use super::openapi::Api;
 use crate::monitor::{deployers, overview};
@@ -60,6 +60,9 @@ pub(super) fn all() -> Api {
         .add(routes::remove_group(), groups::remove)
         .add(routes::define_group(), settings::define)
         .add(routes::set_up_balancer(), settings::set_up_balancer)
+        .add(routes::set_lines(), lines::set)
+        .add(routes::lines_file(), lines::file)
+        .add(routes::waive_parity(), lines::waive)
         .add(routes::change_settings(), settings::change)
         .add(routes::variables(), settings::variables)
         .add(routes::build_variables(), settings::build_variables)

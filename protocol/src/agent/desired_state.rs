@@ -24,6 +24,8 @@ use crate::mutant::{self, Mutant};
 pub struct DesiredState {
     /// Last confirmed incarnation of the node; `None` while it is not a member.
     pub incarnation: Option<Incarnation>,
+    /// Releases that only removed groups have had.
+    pub abandoned: Vec<ReleaseId>,
     /// Level of the mesh.
     pub level: Level,
     /// Assignment of the node in each of its groups.
@@ -75,6 +77,7 @@ impl DesiredState {
         desired.wanted = in_use.filter_map(signed).collect();
         let removed = fleet.uncleared_groups().filter(|(_, left)| left.contains(&node));
         desired.removed = removed.map(|(name, _)| name.clone()).collect();
+        desired.abandoned = fleet.abandoned().to_vec();
         desired.task = task;
         desired.inherited = fleet.inherited().map(|(id, it)| (id, it.signed.clone())).collect();
         for (name, group) in fleet.groups() {
@@ -140,7 +143,7 @@ impl DesiredState {
             outdated: member.outdated.clone(),
             settings: fleet.wanted_settings(name, node),
             access: match group.settings.is_open_to(node) {
-                true => Access::Open,
+                true => fleet.lack(group, node).map_or(Access::Open, Access::Held),
                 false if fleet.may_read(name, node) => Access::Awaited,
                 false => Access::Denied,
             },

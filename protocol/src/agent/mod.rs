@@ -459,6 +459,9 @@ impl Agent {
         for (_, release) in desired.starts().difference(&self.desired.starts()) {
             self.library.check(*release, CheckScope::Doubtful);
         }
+        // A release that is seeded anew stays until the log has it again.
+        self.last_seeded
+            .take_if(|id| desired.abandoned.contains(id) && !self.desired.abandoned.contains(id));
         self.desired = desired;
         if self.has_current_log() {
             self.log_wait = LogWait::Over;
@@ -630,6 +633,7 @@ impl Agent {
     /// Returns releases that are kept while there is room. The last is deleted first.
     fn optional_releases(&self) -> Vec<ReleaseId> {
         let here = self.library.headers().map(|(signed, header)| (signed.id(), header));
+        let here = here.filter(|(id, _)| !self.desired.abandoned.contains(id));
         let mut optional = retention::optional_releases(&self.desired.histories, here);
         if let Some(seeded) = self.last_seeded {
             optional.retain(|release| *release != seeded);

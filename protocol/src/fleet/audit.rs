@@ -14,6 +14,7 @@ use crate::fleet::event::{Event, Refusal};
 use crate::fleet::maintenance::WorkState;
 use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::settings::SettingsCommand;
+use crate::fleet::settings::newcomers::Parity;
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::id::{KeyName, LogIndex, NodeId, ReleaseId};
 use crate::limits::{AUDIT_ENTRIES, REASON_BYTES_MAX};
@@ -150,6 +151,13 @@ pub(super) fn describe(
         Command::Settings(SettingsCommand::Change(change)) => {
             (Some(&change.person), change.in_words())
         }
+        Command::Settings(SettingsCommand::Lines(order)) => {
+            (Some(&order.person), format!("replace the own lines of group {}", order.group))
+        }
+        Command::Settings(SettingsCommand::Parity(report)) if report.parity == Parity::Waived => (
+            Some(&report.person),
+            format!("let {} serve {} as it is", node(&report.node), report.group),
+        ),
         Command::CatchUp(stale) => {
             let servers = Vec::from_iter(stale.servers.iter().map(node)).join(", ");
             (None, format!("bring {servers} to the release of {}", stale.group))
@@ -303,7 +311,7 @@ pub(super) fn describe(
         | Command::Depart(Departure::Complete(_))
         | Command::RemoveGroup(GroupRemoval::Cleared(_))
         | Command::Job(_)
-        | Command::Settings(SettingsCommand::Share(..))
+        | Command::Settings(SettingsCommand::Share(..) | SettingsCommand::Parity(_))
         | Command::RecordHealth(_)
         | Command::GrantMaintenance(_) => return None,
     };

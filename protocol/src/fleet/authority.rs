@@ -12,10 +12,12 @@ use crate::fleet::ownership::Steering;
 use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::roster::Member;
 use crate::fleet::settings::SettingsCommand;
+use crate::fleet::settings::newcomers::Parity;
 use crate::id::{GroupName, NodeId};
 use crate::mutant::{self, Mutant};
 use crate::time::UnixTime;
 use crate::trust::credential::Credential;
+use crate::trust::credential::Scope;
 
 /// Author who may give a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +34,8 @@ pub enum Authority<'a> {
     Owner(Steering<'a>),
     /// Operator for this group who may also release its service, because a variable can run code.
     Releaser(&'a GroupName),
+    /// Key with all rights, because nginx reads its lines as root.
+    AllRights,
 }
 
 impl Command {
@@ -81,6 +85,15 @@ impl Command {
             | Self::Depart(Departure::Complete(_))
             | Self::Job(_) => Authority::Voter,
             Self::Settings(SettingsCommand::Change(change)) => Authority::Releaser(&change.group),
+            Self::Settings(SettingsCommand::Lines(_)) => Authority::AllRights,
+            Self::Settings(SettingsCommand::Parity(report))
+                if report.node == by && report.parity != Parity::Waived =>
+            {
+                Authority::Member
+            }
+            Self::Settings(SettingsCommand::Parity(report)) => {
+                Authority::Operator(Some(&report.group))
+            }
             // Otherwise an operator of one group could run code on the servers of all others.
             Self::Settings(SettingsCommand::Define(order)) => {
                 Authority::Operator(Some(&order.group).filter(|_| !order.added.names_servers()))
@@ -167,7 +180,26 @@ impl Fleet {
             Authority::Deployer(new) => self.check_deployer(now, operator, new),
             Authority::Owner(steering) => self.check_owner(now, operator, steering),
             Authority::Releaser(group) => self.check_releaser(now, operator, group),
+            Authority::AllRights => self.check_all_rights(now, operator),
         }
+    }
+
+    pub(crate) fn check_all_rights(
+        &self,
+        now: UnixTime,
+        operator: Option<&Credential>,
+    ) -> Result<(), Refusal> {
+        let option = "--all-groups --all-services".to_owned();
+        let operator = operator.ok_or_else(|| Refusal::NoOperator(option.clone()))?;
+        let Credential { name: key, rights, .. } = self.credentials.newest(operator);
+        if rights.groups != Scope::All || rights.services != Scope::All {
+            return Err(Refusal::OtherGroup {
+                key: key.clone(),
+                rights: rights.to_string(),
+                option,
+            });
+        }
+        self.check_operator(now, Some(operator), None)
     }
 
     pub(crate) fn check_releaser(

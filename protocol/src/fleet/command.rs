@@ -354,6 +354,8 @@ impl Command {
             Self::CreateRollout(new) => (Some(&new.person), None),
             Self::Settings(SettingsCommand::Define(order)) => (Some(&order.person), None),
             Self::Settings(SettingsCommand::Change(change)) => (Some(&change.person), None),
+            Self::Settings(SettingsCommand::Lines(order)) => (Some(&order.person), None),
+            Self::Settings(SettingsCommand::Parity(report)) => (Some(&report.person), None),
             Self::RaiseLevel(rise) => (rise.person.as_ref(), None),
             Self::Override { reason, person, .. } => (Some(reason), Some(person)),
             Self::RequestMaintenance { work, person, .. } => (Some(work), Some(person)),

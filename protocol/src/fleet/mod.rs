@@ -121,6 +121,9 @@ pub struct Fleet {
     closed_unproven: LogIndex,
     orders: OrderHistory,
     audit: Audit,
+    /// Latest releases that have gone with their groups. The servers delete their copies.
+    #[serde(with = "Field::<6>")]
+    abandoned: Vec<ReleaseId>,
 }
 
 /// Result of one log entry.

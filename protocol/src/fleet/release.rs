@@ -68,6 +68,7 @@ impl Fleet {
         let signed = signed.clone();
         let release =
             Release { signed, header, publisher: key, registered_at: index, is_inherited: false };
+        self.abandoned.retain(|gone| *gone != id);
         self.releases.insert(id, release);
         Ok(vec![Event::ReleaseRegistered])
     }
@@ -99,7 +100,7 @@ impl Fleet {
         Ok(())
     }
 
-    fn is_used(&self, release: ReleaseId) -> bool {
+    pub(super) fn is_used(&self, release: ReleaseId) -> bool {
         let by_group = self.groups.values().any(|group| {
             let wanted = |it: &Rollout| it.release == release || it.previous == Some(release);
             group.stable == Some(release)

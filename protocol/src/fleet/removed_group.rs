@@ -9,8 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
-use crate::id::{GroupName, NodeId};
+use crate::fleet::group::Group;
+use crate::id::{GroupName, NodeId, ReleaseId};
+use crate::level::Level;
 use crate::limits::GROUPS_MAX;
+
+/// Releases of removed groups that the log remembers, for the servers that are off.
+const ABANDONED_MAX: usize = 256;
 
 /// Command about the removal of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +56,9 @@ impl Fleet {
         let group = self.groups.remove(name);
         let group = group.ok_or_else(|| Refusal::Unknown(format!("group {name}")))?;
         self.permits.retain(|_, permit| !permit.is_for(name));
+        if self.level >= Level::SIXTH {
+            self.abandon_releases(&group);
+        }
         // A new group of this name has other secrets and users.
         Arc::make_mut(&mut self.members)
             .values_mut()
@@ -62,6 +70,35 @@ impl Fleet {
         }
         self.removed_groups.entry(name.clone()).or_default().extend(group.members.keys());
         Ok(vec![Event::GroupChanged(name.clone())])
+    }
+
+    /// Forgets the releases of a removed group, unless another group has had them or could get them next.
+    fn abandon_releases(&mut self, removed: &Group) {
+        let had = |group: &Group| {
+            BTreeSet::from_iter(
+                group.rollouts.iter().map(|rollout| rollout.release).chain(group.completed.clone()),
+            )
+        };
+        let of_others = BTreeSet::from_iter(self.groups.values().flat_map(had));
+        for id in &had(removed) - &of_others {
+            let Some(header) = self.releases.get(&id).map(|release| &release.header) else {
+                continue;
+            };
+            let could_get = |group: &Group| {
+                group.service.as_ref().is_none_or(|service| *service == header.service)
+                    && group.sequence < Some(header.sequence)
+            };
+            if !self.is_used(id) && !self.groups.values().any(could_get) {
+                self.releases.remove(&id);
+                self.abandoned.push(id);
+            }
+        }
+        self.abandoned.drain(..self.abandoned.len().saturating_sub(ABANDONED_MAX));
+    }
+
+    /// Returns the releases that have gone with their groups.
+    pub fn abandoned(&self) -> &[ReleaseId] {
+        &self.abandoned
     }
 
     /// Checks that a server may join a group. A person must have created a removed group anew, and the server must have stopped

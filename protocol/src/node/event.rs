@@ -19,6 +19,8 @@ use crate::fleet::job::RunId;
 use crate::fleet::maintenance::{MaintenanceKind, WorkState};
 use crate::fleet::policy::PolicyChange;
 use crate::fleet::settings::definition::{Builder, Domains, Layout};
+use crate::fleet::settings::lines::LinesOrder;
+use crate::fleet::settings::newcomers::ParityReport;
 use crate::fleet::settings::revision::Change;
 use crate::fleet::signed_command::OutsideOrder;
 use crate::fleet::task::TaskOutcome;
@@ -250,6 +252,10 @@ pub enum Operation {
     ReportCertificates(GroupName, CertificateReport),
     /// Changes `vars` and variables of a group.
     ChangeSettings(Change),
+    /// Replaces the own lines of a group.
+    SetLines(LinesOrder),
+    /// States whether a new server may start.
+    ReportParity(ParityReport),
     /// Set a group's policy, and make the group if there is none.
     SetGroup {
         /// Group to change.

@@ -111,6 +111,8 @@ impl Node {
                 Command::Balancers(BalancerCommand::Certificates(group, report))
             }
             Operation::ChangeSettings(change) => Command::Settings(SettingsCommand::Change(change)),
+            Operation::SetLines(order) => Command::Settings(SettingsCommand::Lines(order)),
+            Operation::ReportParity(report) => Command::Settings(SettingsCommand::Parity(report)),
             Operation::Register { header } => {
                 let (needed, present) = (Level::of_frame(&header.bytes), self.fleet().level());
                 if needed > present {

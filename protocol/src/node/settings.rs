@@ -9,6 +9,7 @@ use crate::fleet::command::Command;
 use crate::fleet::event::Refusal;
 use crate::fleet::settings::edit::Edit;
 use crate::fleet::settings::keys::Secret;
+use crate::fleet::settings::lines::Lines;
 use crate::fleet::settings::{BuildComparison, BuildVariables, SettingsCommand, WantedSettings};
 use crate::id::NodeId;
 use crate::id::{GroupName, ReleaseId, RevisionId};
@@ -156,6 +157,22 @@ impl Node {
         )
     }
 
+    /// Checks that the key of this node may store a group's own lines.
+    ///
+    /// # Errors
+    /// The reason, with the key that would be needed.
+    pub fn check_all_rights(&self) -> Result<(), Refusal> {
+        self.fleet().check_all_rights(
+            self.wall_clock,
+            self.config.operator.as_ref().map(Signer::credential),
+        )
+    }
+
+    /// Returns the own lines of a group; `None` if this node cannot read them.
+    pub fn lines(&self, group: &GroupName) -> Option<Lines> {
+        self.fleet().open_lines(group, &self.holders())
+    }
+
     /// Returns the variables for a build of a group, as far as this node can read them.
     pub fn build_variables(&self, group: &GroupName) -> BuildVariables {
         self.fleet().build_variables(group, &self.holders())
@@ -187,7 +204,10 @@ impl Node {
         let (fleet, me) = (self.replica.fleet(), self.config.node);
         let mut commands = Vec::new();
         for (name, group) in fleet.groups() {
-            if !group.members.contains_key(&me) && self.config.recovery.is_none() {
+            if !group.members.contains_key(&me)
+                && !group.names_balancer(me)
+                && self.config.recovery.is_none()
+            {
                 continue;
             }
             let Some((key, _)) = fleet.missing_copies(name).first().copied() else { continue };

@@ -25,6 +25,7 @@ mod macos;
 mod maintenance;
 mod packages;
 mod problems;
+mod provisioning;
 mod routes;
 mod service;
 mod setup;

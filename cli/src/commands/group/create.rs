@@ -9,20 +9,21 @@ use baton_api::settings::{DefinitionRequest, SettingsRequest, SettingsView};
 use baton_api::view::GroupView;
 use baton_protocol::behind::Behind;
 use baton_protocol::fleet::settings::definition::{Builder, Definition, GroupKind, Layout};
+use baton_protocol::fleet::settings::lines::Lines;
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::level::Level;
-use baton_provision::preparation::Request;
-use baton_provision::preparation::behind::Outer;
+use baton_provision::preparation::{Blueprint, Role};
 use serde_json::json;
 
 use super::builder;
-use crate::laptop::relay::Relay;
+use crate::laptop::relay::{self, Relay};
 use crate::options::behind::{BehindOptions, next_step};
 use crate::options::domain::{DomainOptions, Merge};
 use crate::options::shared::Shared;
 use crate::options::value::parse_item;
 use crate::provision::balancers;
-use crate::provision::preparation::{self, Agreement, Consent, Server};
+use crate::provision::lines::{self, LineSource};
+use crate::provision::preparation::{self, Consent, Server};
 use crate::provision::settings::{await_joined, await_serving, view_of, warn_of_effects};
 use crate::ssh::destination;
 use crate::ssh::mesh::Mesh;
@@ -179,6 +180,35 @@ impl Arguments {
         Ok(definition.behind)
     }
 
+    /// Reads the files of `--lines`, on the machine at which the command was typed.
+    async fn checked_lines(
+        &mut self,
+        shared: &Shared,
+        mesh: &Mesh,
+    ) -> Result<Option<Lines>, Failed> {
+        let Some(lines) =
+            (!relay::is_relayed()).then(|| self.site.lines.read()).transpose()?.flatten()
+        else {
+            return Ok(None);
+        };
+        let status = mesh.status().await?;
+        let before =
+            status.group(&self.group).map(|view| view.settings.clone()).unwrap_or_default();
+        let (behind, domains) =
+            (self.behind(&before)?, self.site.applied_to(&before.domains, Merge::Add)?);
+        let settings = SettingsView {
+            kind: self.kind.or(before.kind),
+            behind,
+            domains: domains.unwrap_or(before.domains),
+            ..before
+        };
+        let source = LineSource { shared, mesh, status: &status, group: &self.group };
+        source
+            .check(&Blueprint { settings, ..Blueprint::default() }, &lines)
+            .await
+            .map(|()| Some(lines))
+    }
+
     /// Refuses a balancer for a group that it could send nothing to.
     fn check_balancers(&self, exists: bool) -> Result<(), Failed> {
         match self.balancers.is_empty()
@@ -198,7 +228,7 @@ impl Arguments {
 async fn prepare(
     shared: &Shared,
     mesh: &Mesh,
-    arguments: &mut Arguments,
+    (arguments, lines): (&mut Arguments, Option<&Lines>),
 ) -> Result<Option<String>, Failed> {
     let status = mesh.status().await?;
     let before = status.group(&arguments.group).map(|it| it.settings.clone()).unwrap_or_default();
@@ -243,7 +273,7 @@ async fn prepare(
         )));
     }
     // The mesh would refuse these, but only after the servers have been changed.
-    if status.level.is_none_or(|it| Level(it.mesh) < Level::FIFTH) {
+    if status.level.as_ref().is_none_or(|it| Level(it.mesh) < Level::FIFTH) {
         let option = if kind.is_some() {
             "--kind"
         } else if behind.is_some() {
@@ -275,6 +305,9 @@ async fn prepare(
     names.extend(
         present.into_iter().filter(|_| arguments.kind.is_some() || arguments.outer.are_given()),
     );
+    if lines.is_some() && (behind.is_some() || kind.is_some_and(GroupKind::is_site)) {
+        names.extend(preparation::present_members(mesh, &status, group).await?);
+    }
     names.sort();
     names.dedup();
     names.retain(|_| kind.is_some() || behind.is_some());
@@ -292,22 +325,32 @@ async fn prepare(
     };
     builder.iter().cloned().chain(balancers).for_each(|server| add(&mut servers, server));
     let groups = Some(status.groups.iter().filter_map(|it| it.name.parse().ok()).collect());
-    let outer = behind.is_some().then_some(Outer { behind, groups });
+    let (domains, certificate) = front
+        .map_or_else(|| (before.domains.clone(), None), |front| (front.domains, front.certificate));
+    let settings = SettingsView { port, kind, behind, domains, ..before.clone() };
+    let mut blueprint =
+        Blueprint { settings, certificate, groups, lines: lines.cloned(), like: None };
+    let mut agreement = arguments.consent.given.agreement(lines);
+    if lines.is_none() {
+        let source = LineSource { shared, mesh, status: &status, group };
+        let serves = arguments.servers.iter().any(|name| !before.servers.contains(name.as_str()));
+        let has_domains = of_front.iter().any(|name| !before.balancers.contains(name));
+        let parts = blueprint.line_parts(Role { serves, has_domains, builds: false });
+        let grows = status.group(group).is_some() && !parts.is_empty();
+        blueprint.lines = if grows {
+            source.for_newcomers(&parts, &agreement).await?
+        } else {
+            source.stored().await?
+        };
+    }
     let request = |server: &Server, builder: Option<&Server>| {
         let serves = names.iter().any(|name| name.as_str() == server.name);
         let builds = builder.is_some_and(|builder| builder.name == server.name);
-        Request {
-            port,
-            outer: outer.clone().filter(|_| serves),
-            kind: kind.filter(|_| serves || builds),
-            only_builds: builds && !serves,
-            front: front.clone().filter(|_| of_front.contains(&server.name)),
-            ..Request::of(group)
-        }
+        blueprint
+            .request(group, Role { serves, builds, has_domains: of_front.contains(&server.name) })
     };
-    let mut agreement = Agreement::from(arguments.consent.yes);
     if let Some(newcomer) = newcomer {
-        let of_builder = [Request { port, kind, only_builds: true, ..Request::of(group) }];
+        let of_builder = [blueprint.request(group, Role { builds: true, ..Role::default() })];
         let members =
             servers.iter().map(|server| (server.clone(), request(server, None))).collect();
         agreement.ask_first(members, (&newcomer, &of_builder), None).await?;
@@ -327,12 +370,32 @@ pub async fn run(shared: &Shared, mut arguments: Arguments) -> Outcome {
     let does_without = arguments.balancers.iter().any(|it| it.as_str() == builder::NONE);
     arguments.balancers.retain(|it| it.as_str() != builder::NONE);
     let mesh = Mesh::of(shared)?;
+    let (group, mut lines) =
+        (arguments.group.clone(), arguments.checked_lines(shared, &mesh).await?);
     let name = match arguments.consent.prepares() {
-        true => prepare(shared, &mesh, &mut arguments).await?,
+        true => prepare(shared, &mesh, (&mut arguments, lines.as_ref())).await?,
         false => None,
     };
+    // A new server is compared with the lines of the mesh. A new group can have them only once it exists.
+    let mut store = async || match lines.is_some() && mesh.status().await?.group(&group).is_some() {
+        true => lines::store(&mesh, &group, lines.take().unwrap_or_default()).await,
+        false => Ok(()),
+    };
+    store().await?;
     let builder = name.or_else(|| arguments.builder.clone());
-    if let Mesh::There(server) = &mesh {
+    let outcome = define(shared, &mesh, arguments, builder, does_without).await;
+    let stored = store().await;
+    outcome.and_then(|exit| stored.map(|()| exit))
+}
+
+async fn define(
+    shared: &Shared,
+    mesh: &Mesh,
+    mut arguments: Arguments,
+    builder: Option<String>,
+    does_without: bool,
+) -> Outcome {
+    if let Mesh::There(server) = mesh {
         return Relay::typed()?.with_option("--builder", builder.as_deref()).run(server).await;
     }
     let before = view_of(shared, &arguments.group).await.ok().map(|it| it.settings);

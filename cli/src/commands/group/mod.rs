@@ -19,11 +19,11 @@ use baton_protocol::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
 use baton_protocol::fleet::zones::Zones;
 use baton_protocol::id::{GateName, GroupName, ServiceName};
 use baton_protocol::time::UnixTime;
-use baton_provision::preparation::Request;
+use baton_provision::preparation::{Blueprint, Role};
 use baton_service::directory::persist;
 use clap::builder::{BoolishValueParser, PossibleValue};
 
-use crate::laptop::relay::Relay;
+use crate::laptop::relay::{self, Relay};
 use crate::options::domain::{DomainOptions, Merge};
 use crate::options::group::GroupOption;
 use crate::options::shared::Shared;
@@ -31,7 +31,8 @@ use crate::options::value::{
     Percent, named, parse_duration, parse_item, parse_percent, percentages,
 };
 use crate::provision::balancers;
-use crate::provision::preparation::{self, Consent};
+use crate::provision::lines::{self, LineSource};
+use crate::provision::preparation::{self, Consent, Server};
 use crate::provision::settings::{Activation, await_joined, view_of, warn_of_effects};
 use crate::ssh::mesh::Mesh;
 use crate::terminal::output::show;
@@ -59,6 +60,8 @@ pub enum Command {
     ///   baton group set staging --jobs off
     ///
     ///   baton group set web --domain shop.example,www.shop.example
+    ///
+    ///   baton group set web --lines ~/shop-lines
     ///
     ///   baton group set web --var workers=8 --persist uploads
     Set(Box<SetArguments>),
@@ -155,22 +158,72 @@ pub struct SetArguments {
 }
 
 impl SetArguments {
-    /// Returns whether the command logs in to the balancers.
+    /// Returns whether the command logs in to servers.
     pub fn changes_sites(&self) -> bool {
-        self.site.are_given()
+        self.site.are_given() || self.site.lines.is_given()
     }
 
-    async fn prepare_balancers(&self, shared: &Shared, mesh: &Mesh) -> Result<(), Failed> {
-        let status = mesh.status().await?;
+    /// Prepares the servers for new domains and lines, and stores the lines.
+    async fn prepare(&self, shared: &Shared, mesh: &Mesh) -> Result<(), Failed> {
+        let (own, status) = (self.site.lines.read()?, mesh.status().await?);
         let group = &GroupOption { group: self.group.clone().or(self.named.clone()) }
             .among(&status.groups)?;
-        let Some((front, servers)) =
-            self.site.balancers((shared, mesh), &status, (group, &[]), Merge::Replace).await?
-        else {
-            return Ok(());
-        };
-        let request = Request { front: Some(front), ..Request::of(group) };
-        preparation::prepare(shared, servers, |_| request.clone(), self.consent.yes).await.map(drop)
+        let mut settings =
+            status.group(group).map(|view| view.settings.clone()).unwrap_or_default();
+        settings.domains =
+            self.site.applied_to(&settings.domains, Merge::Replace)?.unwrap_or(settings.domains);
+        let mut blueprint = Blueprint { settings, lines: own.clone(), ..Blueprint::default() };
+        let source = LineSource { shared, mesh, status: &status, group };
+        match &own {
+            Some(lines) => source.check(&blueprint, lines).await?,
+            None if self.consent.prepares() => blueprint.lines = source.stored().await?,
+            None => {}
+        }
+        if self.consent.prepares() {
+            let (front, balancers) = self
+                .site
+                .balancers((shared, mesh), &status, (group, &[]), Merge::Replace)
+                .await?
+                .unzip();
+            (blueprint.certificate, blueprint.groups) =
+                front.map(|front| (front.certificate, front.groups)).unwrap_or_default();
+            let concerns_members = own.is_some()
+                && !blueprint.line_parts(Role { serves: true, ..Role::default() }).is_empty();
+            let names = if concerns_members {
+                preparation::present_members(mesh, &status, group).await?
+            } else {
+                Vec::new()
+            };
+            let (members, balancers) = (
+                preparation::members(shared, mesh, group, &names).await?,
+                balancers.unwrap_or_default(),
+            );
+            let is_among =
+                |all: &[Server], server: &Server| all.iter().any(|known| known.name == server.name);
+            let servers = members
+                .iter()
+                .chain(balancers.iter().filter(|balancer| !is_among(&members, balancer)))
+                .cloned()
+                .collect();
+            let role = |server: &Server| Role {
+                serves: is_among(&members, server),
+                has_domains: is_among(&balancers, server),
+                builds: false,
+            };
+            let agreement = self.consent.given.agreement(own.as_ref());
+            preparation::prepare(
+                shared,
+                servers,
+                |server| blueprint.request(group, role(server)),
+                agreement,
+            )
+            .await?;
+        }
+        let Some(own) = own else { return Ok(()) };
+        let hash = (!own.0.is_empty()).then(|| own.hash());
+        lines::store(mesh, group, own).await?;
+        hash.iter().for_each(|hash| shared.tell(|| format!("each new server of {group} gets these lines. In a script, agree with: --yes --accept-lines {hash}")));
+        Ok(())
     }
 }
 
@@ -218,8 +271,8 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     };
     if arguments.changes_sites() {
         let mesh = Mesh::of(shared)?;
-        if arguments.consent.prepares() {
-            arguments.prepare_balancers(shared, &mesh).await?;
+        if !relay::is_relayed() {
+            arguments.prepare(shared, &mesh).await?;
         }
         if let Mesh::There(server) = &mesh {
             return Relay::typed()?.run(server).await;

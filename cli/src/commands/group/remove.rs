@@ -11,8 +11,12 @@ use baton_protocol::id::GroupName;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
+use crate::laptop::relay::{self, Relay};
 use crate::options::shared::Shared;
+use crate::provision::lines::local_setups;
+use crate::provision::removal::{is_system_node, undo_on};
 use crate::provision::settings::view_of;
+use crate::ssh::mesh::Mesh;
 use crate::terminal::output::{done, is_affirmed};
 
 /// Time for which the command waits for the servers. A service has 10 s to end by default, and each of its workers too.
@@ -23,7 +27,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Remove a group, and stop its service on all its servers at once.
 ///
-/// baton deletes the units that it has written, and forgets the group's rollouts. The paths of `persist` stay.
+/// baton logs in to the servers, and deletes what it has made for the group: units, sites, certificates, releases, images and caches. It keeps
+/// and lists data, packages, and files that you have changed.
 ///
 /// Example:  baton group remove staging
 #[derive(Debug, clap::Args)]
@@ -31,12 +36,57 @@ pub struct Arguments {
     /// Group to remove.
     group: GroupName,
     /// Do not ask, although the group has servers.
-    #[arg(long)]
+    #[arg(long, short)]
     yes: bool,
 }
 
-/// Removes a group.
-pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcome {
+/// Removes a group from the mesh, and then from its servers.
+pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
+    if relay::is_relayed() || (shared.laptop.is_none() && !is_system_node(shared)) {
+        return remove(shared, arguments).await;
+    }
+    let (mesh, group) = (Mesh::of(shared)?, arguments.group.clone());
+    let status = mesh.status().await?;
+    let mut setups = local_setups(&mesh, &status).await;
+    setups.retain(|_, setup| {
+        setup.removed_groups.contains(&group) || setup.follows.contains_key(&group)
+    });
+    let members = mesh
+        .nodes()
+        .await?
+        .into_iter()
+        .filter(|node| node.groups.iter().any(|name| name == group.as_str()));
+    let mut servers = BTreeSet::from_iter(setups.into_keys().chain(members.map(|node| node.name)));
+    if let Some(view) = status.group(&group) {
+        servers.extend(
+            view.settings
+                .balancers
+                .iter()
+                .chain(&view.settings.builder)
+                .chain(&view.watchers)
+                .cloned(),
+        );
+    }
+    let is_gone = status.group(&group).is_none() && !status.uncleared.contains_key(group.as_str());
+    let exit = match &mesh {
+        _ if is_gone && !servers.is_empty() => {
+            done(
+                shared.output,
+                json!({"group": group, "servers": [], "not_stopped": []}),
+                &format!("{group} was removed earlier"),
+            );
+            Exit::Done
+        }
+        Mesh::There(server) => Relay::typed()?.run(server).await?,
+        Mesh::Here(_) => remove(shared, arguments).await?,
+    };
+    if exit == Exit::Done {
+        undo_on(shared, &status, &group, &servers).await;
+    }
+    Ok(exit)
+}
+
+async fn remove(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcome {
     let client = shared.client();
     let is_member = |groups: &[String]| groups.iter().any(|it| it == group.as_str());
     let nodes = client.nodes().await?.into_iter().filter(|it| is_member(&it.groups));
@@ -64,21 +114,11 @@ pub async fn run(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcom
             ". Its service has not stopped yet on {left}, and will as soon as it can: baton status"
         );
     }
-    if !configured.is_empty() {
+    if !configured.is_empty() && !is_system_node(shared) {
         words += &format!(
             "\nnext, on {}: delete [groups.{group}] from /etc/baton/node.toml, then: systemctl reload baton",
             configured.join(", ")
         );
-    }
-    if !servers.is_empty() && settings.kind.is_some_and(|it| it.is_site()) {
-        let file = baton_host::site::nginx_file(&group);
-        words += &format!(
-            "\nnginx there still has the port. To free it: rm {} && systemctl reload nginx",
-            file.display()
-        );
-    }
-    if settings.behind.is_some() || !settings.domains.names.is_empty() {
-        words += "\nits site in nginx goes, too";
     }
     done(shared.output, json!({"group": group, "servers": servers, "not_stopped": left}), &words);
     Ok(Exit::Done)

@@ -5,16 +5,17 @@ use std::path::PathBuf;
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::needs::NeedsRequest;
+use baton_api::request::ByPerson;
 use baton_api::settings::DefinitionRequest;
 use baton_protocol::id::{GroupName, NodeName};
-use baton_provision::preparation::Request;
-use baton_provision::preparation::behind::Outer;
+use baton_provision::preparation::{Blueprint, Role};
 use serde_json::json;
 
 use crate::laptop::relay::Relay;
 use crate::options::group::GroupOption;
 use crate::options::shared::Shared;
-use crate::provision::preparation::{self, Agreement, Consent, Server};
+use crate::provision::lines::LineSource;
+use crate::provision::preparation::{self, Consent, Server};
 use crate::provision::settings::{await_joined, await_serving, view_among, warn_of_effects};
 use crate::ssh::destination;
 use crate::ssh::mesh::Mesh;
@@ -43,6 +44,9 @@ pub struct Arguments {
     like: Option<String>,
     #[command(flatten)]
     consent: Consent,
+    /// Give the servers users although they lack the group's own lines, or storage that the others share.
+    #[arg(long)]
+    as_is: bool,
     /// File to install there instead of this program: a .deb, an .rpm, a .tar.gz, or a directory with them. Of several, each server gets
     /// the one for its system and processor.
     #[arg(long, value_name = "FILE")]
@@ -54,12 +58,12 @@ pub struct Arguments {
 
 pub async fn run(
     shared: &Shared,
-    Arguments { hosts, group, like, consent, package, model_port }: Arguments,
+    Arguments { hosts, group, like, consent, as_is, package, model_port }: Arguments,
 ) -> Outcome {
     let mesh = Mesh::of(shared)?;
-    let groups = mesh.status().await?.groups;
-    let group = &group.among(&groups)?;
-    let settings = view_among(groups, group)?.settings;
+    let status = mesh.status().await?;
+    let group = &group.among(&status.groups)?;
+    let settings = view_among(status.groups.clone(), group)?.settings;
     let like = match like {
         Some(server) => Some(preparation::model(shared, group, &server).await?),
         None => None,
@@ -80,21 +84,21 @@ pub async fn run(
         .map(|it| it.parse())
         .collect::<Result<Vec<NodeName>, _>>()
         .map_err(Failed::refused)?;
-    let outer = settings.behind.clone().map(|it| Outer { behind: Some(it), groups: None });
-    let request = Request {
-        port: settings.port.or(port),
-        kind: settings.kind,
-        like,
-        outer,
-        ..Request::of(group)
-    };
+    let (role, mut agreement) =
+        (Role { serves: true, ..Role::default() }, consent.given.agreement(None));
+    let mut blueprint = Blueprint { settings: settings.clone(), like, ..Blueprint::default() };
+    blueprint.settings.port = settings.port.or(port);
+    if consent.prepares() && !as_is {
+        let source = LineSource { shared, mesh: &mesh, status: &status, group };
+        blueprint.lines = source.for_newcomers(&blueprint.line_parts(role), &agreement).await?;
+    }
+    let request = blueprint.request(group, role);
     let prepares = consent.prepares() && request.asks_for_anything();
     let mut entered = if prepares {
         preparation::members(shared, &mesh, group, &servers).await?
     } else {
         Vec::new()
     };
-    let mut agreement = Agreement::from(consent.yes);
     if let Some(first) = new.first().cloned() {
         let new = Servers::newcomers(shared, &mesh, new, package).await?;
         if prepares {
@@ -102,7 +106,7 @@ pub async fn run(
             agreement.ask_first(members, (&new, std::slice::from_ref(&request)), None).await?;
         }
         let gives_key =
-            crate::provision::deployers::ask(shared, &mesh, &first, None, consent.yes).await;
+            crate::provision::deployers::ask(shared, &mesh, &first, None, consent.given.yes).await;
         let mut joined = Vec::new();
         for (name, access) in new.add(shared, &mesh).await? {
             let reloads = settings.servers.contains(name.as_str());
@@ -119,7 +123,8 @@ pub async fn run(
         let names = Vec::from_iter(servers.iter().map(NodeName::as_str)).join(",");
         let words = ["server", "add", &names, "-g", group.as_str(), shared.output.option()]
             .map(str::to_owned);
-        return Relay::new(words.into_iter().chain(port.map(|it| format!("--model-port={it}"))))
+        let words = words.into_iter().chain(as_is.then(|| "--as-is".to_owned()));
+        return Relay::new(words.chain(port.map(|it| format!("--model-port={it}"))))
             .run(server)
             .await;
     }
@@ -132,6 +137,9 @@ pub async fn run(
     };
     shared.client().define_group(&group, &request).await?;
     await_joined(shared, group, &servers).await?;
+    for server in servers.iter().filter(|_| as_is) {
+        shared.client().waive_parity(group, server, &ByPerson { person: person() }).await?;
+    }
     if settings.behind.is_some() {
         crate::provision::balancers::finish(shared, group, &[]).await?;
     }

@@ -1,26 +1,27 @@
 //! `baton server prepare`: the preparation for a group, on the server itself.
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::settings::SettingsView;
 use baton_balancer::domains::Grant;
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::id::GroupName;
-use baton_provision::preparation::Request;
 use baton_provision::preparation::behind::Outer;
-use baton_provision::preparation::front::Front;
+use baton_provision::preparation::{Blueprint, Role};
 use serde_json::json;
 
 use crate::options::behind::BehindOptions;
 use crate::options::domain::{DomainOptions, Merge};
 use crate::options::shared::Shared;
-use crate::provision::preparation::{self, Server};
+use crate::provision::preparation::{self, Server, Yes};
+use crate::provision::removal;
 use crate::provision::settings::view_of;
-use crate::ssh::mesh::Mesh;
-use crate::terminal::output::done;
+use crate::ssh::mesh::{Mesh, Step};
+use crate::terminal::output::{done, tell_line};
 
 /// Prepare this server for a group of containers, a static site or PHP, for an outer balancer, or as the balancer for its domains.
 ///
 /// `baton group create` and `baton server add` do the same over ssh. This command is for Ansible and cloud-init, and needs no mesh if it
-/// has --kind and --port, --behind or --domain. It shows its changes, and never replaces a file of yours.
+/// has --kind and --port, --behind or --domain. It shows its changes, and loses no file of yours. The paths in its options are those of this server.
 ///
 /// Example:  baton server prepare -g web --kind php --port 8000 --yes
 #[derive(Debug, clap::Args)]
@@ -38,22 +39,47 @@ pub struct Arguments {
     site: DomainOptions,
     #[command(flatten)]
     outer: BehindOptions,
-    /// Make the changes without asking.
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Yes,
+    /// Delete what baton has made here for a removed group, and list what stays.
+    #[arg(long, conflicts_with_all = ["kind", "port", "domains", "lines"])]
+    undo: bool,
 }
 
 pub async fn run(
     shared: &Shared,
-    Arguments { group, kind, port, site, outer, yes }: Arguments,
+    Arguments { group, kind, port, site, outer, consent, undo }: Arguments,
 ) -> Outcome {
     if !rustix::process::geteuid().is_root() {
         return Err(Failed::refused("this changes the server, and needs root: run it with sudo"));
     }
-    let known = match kind {
+    if undo {
+        let kept = removal::undo_here(shared, &group).await?;
+        done(
+            shared.output,
+            json!({"group": group, "kept": kept}),
+            &removal::in_words("this server", &kept),
+        );
+        return Ok(Exit::Done);
+    }
+    let (mut known, mut role) = match kind {
         Some(kind) if port.is_some() || !kind.is_site() => Default::default(),
         None if site.are_given() || outer.are_given() => Default::default(),
-        _ => view_of(shared, &group).await?.settings,
+        _ => from_mesh(shared, &group).await?,
+    };
+    let own = site.lines.read()?;
+    let lines = match own.clone() {
+        None if !known.lines.is_empty() => {
+            let stored: Option<_> =
+                Mesh::Here(shared.clone()).take(Step::StoredLines(group.clone())).await?;
+            if stored.is_none() {
+                tell_line(&format!(
+                    "warning: this server cannot read the own lines of {group} before it is in the group. Add --lines, or repeat this command then"
+                ));
+            }
+            stored
+        }
+        own => own,
     };
     let (granted, behind) = Grant::load(&group)
         .map_err(Failed::error)?
@@ -64,22 +90,19 @@ pub async fn run(
             return Err(Failed::refused("a server has either --domain or --behind for a group"));
         }
         true => Some(outer.applied_to(behind.as_ref())?),
-        false => known.behind.clone().map(Some),
+        false => None,
     };
-    let certificate = site.bundle()?;
-    let front = site.applied_to(&granted, Merge::Replace)?.map(|domains| Front {
-        domains,
-        certificate,
-        groups: None,
-    });
-    let request = Request {
-        port: port.or(known.port),
-        kind: kind.or(known.kind),
-        front,
-        outer: outer.map(|behind| Outer { behind, groups: None }),
-        ..Request::of(&group)
-    };
-    if request.kind.is_none() && request.front.is_none() && request.outer.is_none() {
+    let domains = site.applied_to(&granted, Merge::Replace)?;
+    role.serves |= kind.is_some() || outer.is_some();
+    role.has_domains |= domains.is_some();
+    (known.port, known.kind) = (port.or(known.port), kind.or(known.kind));
+    (known.domains, known.behind) =
+        (domains.unwrap_or(known.domains), outer.clone().unwrap_or(known.behind));
+    let mut request =
+        Blueprint { settings: known, lines, certificate: site.bundle()?, ..Blueprint::default() }
+            .request(&group, role);
+    request.outer = outer.map(|behind| Outer { behind, groups: None }).or(request.outer);
+    if !request.asks_for_anything() {
         return Err(Failed::refused(format!(
             "{group} has no kind, and a plain process needs no preparation. Otherwise add --kind"
         )));
@@ -89,7 +112,13 @@ pub async fn run(
         access: Mesh::Here(shared.clone()),
         reloads: true,
     };
-    let changed = preparation::prepare(shared, vec![here], |_| request.clone(), yes).await?;
+    let changed = preparation::prepare(
+        shared,
+        vec![here],
+        |_| request.clone(),
+        consent.agreement(own.as_ref()),
+    )
+    .await?;
     done(
         shared.output,
         json!({"group": group, "changed": changed}),
@@ -103,4 +132,19 @@ pub async fn run(
         ),
     );
     Ok(Exit::Done)
+}
+
+/// Returns the group's definition, and the role of this server. One that has none yet is to run the service.
+async fn from_mesh(shared: &Shared, group: &GroupName) -> Result<(SettingsView, Role), Failed> {
+    let (settings, client) = (view_of(shared, group).await?.settings, shared.client());
+    let own = client.status().await?.node.unwrap_or_default();
+    let is_member = client
+        .nodes()
+        .await?
+        .iter()
+        .any(|node| node.name == own && node.groups.iter().any(|name| name == group.as_str()));
+    let has_domains = settings.balancers.contains(&own) && !settings.domains.names.is_empty();
+    let serves = is_member || settings.servers.contains(&own) || !has_domains;
+    let builds = settings.builder == Some(own);
+    Ok((settings, Role { serves, has_domains, builds }))
 }

@@ -3,25 +3,28 @@
 use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::view::{NodeView, Roles, Status};
+use baton_api::fix::Fix;
+use baton_api::health::LocalSetup;
+use baton_api::view::{Deployers, NodeView, Roles, Status};
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::membership::FULL_MESH_MAX;
 use baton_protocol::trust::certificate::MemberRole;
 use baton_provision::admission::token;
-use baton_provision::preparation::Request;
-use baton_provision::preparation::front::Front;
+use baton_provision::preparation::{Blueprint, Request, Role};
 use serde::Serialize;
 use serde_json::json;
 
+use crate::laptop::relay;
 use crate::options::domain::certificate_among;
 use crate::options::shared::Shared;
-use crate::provision::preparation::{self, Agreement, Server};
+use crate::provision::lines::LineSource;
+use crate::provision::preparation::{self, Agreement, Server, Yes};
 use crate::provision::succession::{Succession, make_room, open_permit};
 use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::setup::Servers;
 use crate::ssh::setup::server::replace_key;
 use crate::ssh::{destination, without_user};
-use crate::terminal::output::{done, show};
+use crate::terminal::output::{done, printable, show, tell_line};
 
 /// Replace a dead server by a new machine, which gets its groups, its work as a balancer, and its sites.
 ///
@@ -41,9 +44,8 @@ pub struct Arguments {
     /// HOST or USER@HOST of a new machine with another name.
     #[arg(value_name = "HOST", value_parser = destination)]
     machine: Option<String>,
-    /// Make the changes to the new machine without asking.
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Yes,
     /// File to install there instead of this program: a .deb, an .rpm, a .tar.gz, or a directory with them.
     #[arg(long, value_name = "FILE")]
     package: Vec<PathBuf>,
@@ -68,7 +70,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
 async fn by_ssh(
     shared: &Shared,
     name: &NodeName,
-    Arguments { node, machine, yes, package }: Arguments,
+    Arguments { node, machine, consent, package }: Arguments,
 ) -> Result<(), Failed> {
     let (mesh, host) = (Mesh::of(shared)?, machine.unwrap_or(node));
     let (status, nodes) = (mesh.status().await?, mesh.nodes().await?);
@@ -96,13 +98,13 @@ async fn by_ssh(
     };
     let old = present.filter(|_| !is_repeated);
     old.map_or(Ok(()), |old| check_dead(&status, old))?;
-    let mut groups = Vec::new();
+    let (mut groups, mut agreement, yes) = (Vec::new(), consent.agreement(None), consent.yes);
     for group in &(&roles.serves | &roles.balances) | &roles.builds {
-        let request = request(shared, &status, name, &Succession::of(&roles, &group, name)).await;
+        let source = LineSource { shared, mesh: &mesh, status: &status, group: &group };
+        let request = request(source, &Succession::of(&roles, &group, name), &agreement).await?;
         groups.push((group, request));
     }
     let requests = Vec::from_iter(groups.iter().filter_map(|(_, request)| request.clone()));
-    let mut agreement = Agreement::from(yes);
     agreement.ask_first(Vec::new(), (&new, &requests), old.map(|_| name)).await?;
     let lacks_key = roles.role == MemberRole::Member
         && roles.key.as_ref().is_none_or(|rights| rights.services.is_empty());
@@ -129,6 +131,13 @@ async fn by_ssh(
     let server = Server { name: successor.to_string(), access, reloads: false };
     crate::provision::deployers::offer(shared, &mesh, std::slice::from_ref(&server), gives_key)
         .await?;
+    if let Some(setup) = old.and(status.local_setups.get(name.as_str())) {
+        // A later step may fail, and the mesh forgets this with the old server.
+        lost_setup(&mesh, (name, &successor), setup)
+            .await
+            .iter()
+            .for_each(|line| tell_line(&printable(line)));
+    }
     let mut told = Vec::new();
     for (group, request) in groups {
         let succession = Succession::of(&roles, &group, &successor);
@@ -149,10 +158,6 @@ async fn by_ssh(
         }
         told.extend(mesh.take::<Vec<String>>(Step::Succeed(succession)).await?);
     }
-    // Only its own disk knew what the dead server followed.
-    if !roles.serves.is_empty() || !roles.builds.is_empty() {
-        lines.push(format!("if the old {name} has deployed each push, that has ended. To go on: baton --ssh {host} follow SOURCE"));
-    }
     told.push(format!("{successor} has replaced the old {name}"));
     done(
         shared.output,
@@ -164,33 +169,53 @@ async fn by_ssh(
 
 /// Returns what the new machine needs for a group; `None` if only the files of its servers describe that group.
 async fn request(
-    shared: &Shared,
-    status: &Status,
-    old: &NodeName,
-    succession: &Succession,
-) -> Option<Request> {
-    let Succession { group, serves, balances, builds, .. } = succession;
-    let view = status.group(group).filter(|it| it.settings.defined)?;
-    let (settings, mut front) = (&view.settings, None);
-    if *balances && !settings.domains.names.is_empty() {
-        let others = settings
-            .balancers
-            .iter()
-            .filter(|it| *it != old.as_str() && settings.domains.has_own_certificate);
-        let certificate = certificate_among(shared, group, others).await;
-        front = Some(Front { domains: settings.domains.clone(), certificate, groups: None });
-    }
-    let kind = settings.kind.filter(|_| *serves || *builds);
-    Some(Request {
-        port: settings.port,
-        kind,
-        only_builds: *builds && !serves,
-        front,
-        outer: settings.behind.clone().filter(|_| *serves).map(|it| {
-            baton_provision::preparation::behind::Outer { behind: Some(it), groups: None }
-        }),
-        ..Request::of(group)
-    })
+    source: LineSource<'_>,
+    old: &Succession,
+    agreement: &Agreement,
+) -> Result<Option<Request>, Failed> {
+    let Some(view) = source.status.group(&old.group).filter(|view| view.settings.defined) else {
+        return Ok(None);
+    };
+    let settings = view.settings.clone();
+    let role = Role {
+        serves: old.serves,
+        builds: old.builds,
+        has_domains: old.balances && !settings.domains.names.is_empty(),
+    };
+    let others = settings.balancers.iter().filter(|name| {
+        *name != old.server.as_str() && role.has_domains && settings.domains.has_own_certificate
+    });
+    let certificate = certificate_among(source.shared, &old.group, others).await;
+    let mut blueprint = Blueprint { settings, certificate, ..Blueprint::default() };
+    blueprint.lines = source.for_newcomers(&blueprint.line_parts(role), agreement).await?;
+    Ok(Some(blueprint.request(&old.group, role)))
+}
+
+/// Names the followers and notifications of the old server. Their tokens and addresses were only on its disk.
+async fn lost_setup(
+    mesh: &Mesh,
+    (old, new): (&NodeName, &NodeName),
+    setup: &LocalSetup,
+) -> Vec<String> {
+    let with_key = mesh
+        .take::<Deployers>(Step::Deployers)
+        .await
+        .map(|deployers| deployers.with_key)
+        .unwrap_or_default();
+    let deployer =
+        with_key.get(new.as_str()).or(with_key.first()).map_or(new.as_str(), String::as_str);
+    let follows = setup.follows.iter().map(|(group, words)| {
+        let fix = Fix::follow(group, words.first().map_or("SOURCE", String::as_str))
+            .with(words.iter().skip(1).cloned());
+        format!(
+            "warning: the old {old} has deployed each push to {group}; {}",
+            fix.on(deployer).hint("to go on").to_text(relay::reader())
+        )
+    });
+    let notifications = setup.notifications.iter().map(|name| {
+        format!("warning: the old {old} has sent notifications to {name}, and {new} does not. Add [notifications.{name}] to its /etc/baton/node.toml, and try it there: baton notify")
+    });
+    follows.chain(notifications).collect()
 }
 
 fn by_hand(group: &GroupName, Succession { server, serves, .. }: &Succession) -> String {

@@ -63,6 +63,7 @@ fn plan(offer: &Offer, remote: &Remote, mut requests: Vec<Request>) -> Result<Sh
         })?;
         shown.changes.retain(|change| !all.changes.contains(change));
         all.changes.extend(shown.changes);
+        all.lines.extend(shown.lines);
         all.notes.extend(shown.notes);
     }
     Ok(all)

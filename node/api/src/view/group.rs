@@ -10,6 +10,7 @@ use baton_protocol::fleet::freeze::FreezeWindow;
 use baton_protocol::fleet::group::{Group, Standing};
 use baton_protocol::fleet::health::AlarmKind;
 use baton_protocol::fleet::policy::{OnFailure, Policy, Strategy};
+use baton_protocol::fleet::settings::newcomers::Lack;
 use baton_protocol::id::{GateName, GroupName, NodeId};
 use baton_protocol::node::Node;
 use baton_protocol::time::{Instant, UnixTime};
@@ -91,6 +92,9 @@ pub struct GroupView {
     /// Members that have changed settings since their service was started, with the names of these.
     #[serde(default)]
     pub outdated: Vec<String>,
+    /// New servers that get no users, each with what it lacks.
+    #[serde(default)]
+    pub held: BTreeMap<String, Lack>,
     /// Settings that the mesh has for the group.
     #[serde(default)]
     pub settings: SettingsView,
@@ -355,6 +359,11 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             worker_failures,
             settling: settling.len(),
             other_versions,
+            held: group
+                .members
+                .keys()
+                .filter_map(|node| fleet.lack(group, *node).map(|lack| (fleet.called(*node), lack)))
+                .collect(),
             name: group_name.to_string(),
             service: group.service.as_ref().map(ToString::to_string),
             version: group.stable.map(|release| fleet.version_of(release)),

@@ -20,7 +20,7 @@ use super::notice::Notice;
 use super::site::SiteRecord;
 use super::spread::{SpreadingRelease, spreading};
 use crate::finding::Finding;
-use crate::health::{FollowerState, LostFollower};
+use crate::health::{FollowerState, LocalSetup, LostFollower};
 
 /// The mesh, as one node sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -91,6 +91,9 @@ pub struct Status {
     /// Followers that are gone with their servers.
     #[serde(default)]
     pub lost_followers: Vec<LostFollower>,
+    /// Last known setup of each server that has one of its own.
+    #[serde(default)]
+    pub local_setups: BTreeMap<String, LocalSetup>,
     /// Problems of the whole mesh, the most urgent first.
     #[serde(default)]
     pub problems: Vec<Finding>,
@@ -213,6 +216,7 @@ pub fn status(this: &Node, now: Instant) -> Status {
         full_disk: None,
         sites: BTreeMap::new(),
         lost_followers: Vec::new(),
+        local_setups: BTreeMap::new(),
         problems: Vec::new(),
         notices: Vec::new(),
         groups: groups(this, now),

@@ -75,7 +75,8 @@ impl Mandate {
         file::replace(&path(data_dir, group), &serde_json::to_string_pretty(self)?)
     }
 
-    pub(super) fn withdraw(data_dir: &Path, group: &GroupName) -> io::Result<()> {
+    /// Deletes the group's mandate, if there is one.
+    pub fn withdraw(data_dir: &Path, group: &GroupName) -> io::Result<()> {
         match fs::remove_file(path(data_dir, group)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),

@@ -1,5 +1,8 @@
 //! certbot, which asks the authority for a certificate, and whose own timer renews it.
 
+use std::fs::{File, Metadata};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Stdio;
 
 use baton_protocol::domain::Domain;
@@ -11,6 +14,10 @@ use super::challenge::WEBROOT;
 
 /// File in which a person names another authority, an e-mail address or a key type.
 const SETTINGS: &str = "/etc/letsencrypt/cli.ini";
+
+/// Log with the answers of the authority, and the bytes at its end that are read.
+const LOG: &str = "/var/log/letsencrypt/letsencrypt.log";
+const LOG_BYTES_MAX: u64 = 256 * 1024;
 
 /// Seconds that one attempt may take.
 const SECONDS_MAX: &str = "150";
@@ -46,12 +53,7 @@ pub fn terms() -> String {
 pub async fn obtain(domain: &Domain) -> Result<(), String> {
     let program = crate::program::named("certbot").ok_or("certbot is not installed")?;
     let mut command = Command::new("timeout");
-    command.arg(SECONDS_MAX).arg(program).args([
-        "certonly",
-        "--non-interactive",
-        "--quiet",
-        "--agree-tos",
-    ]);
+    command.arg(SECONDS_MAX).arg(program).args(["certonly", "--non-interactive", "--agree-tos"]);
     command.args([
         "--register-unsafely-without-email",
         "--keep-until-expiring",
@@ -62,13 +64,54 @@ pub async fn obtain(domain: &Domain) -> Result<(), String> {
     // certbot stores the hook, so nginx gets each renewal also while baton is down.
     command.args(["--deploy-hook", "systemctl try-reload-or-restart nginx"]);
     command.args(["--cert-name", &name(domain), "--domain", domain.as_str()]);
+    let logged = std::fs::metadata(LOG).ok();
     let ended =
         command.stdin(Stdio::null()).output().await.map_err(|error| format!("certbot: {error}"))?;
     match ended.status.code() {
         Some(0) => Ok(()),
         Some(124) => Err(format!("certbot has not ended within {SECONDS_MAX} s")),
-        _ => Err(cause(&String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()))),
+        _ => Err(refusal(&log_since(logged.as_ref()).unwrap_or_default()).unwrap_or_else(|| {
+            cause(&String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()))
+        })),
     }
+}
+
+/// Returns what certbot has logged since its log was as `before`.
+fn log_since(before: Option<&Metadata>) -> io::Result<String> {
+    let (mut log, mut bytes) = (File::open(LOG)?, Vec::new());
+    let now = log.metadata()?;
+    let start = before.filter(|before| before.ino() == now.ino()).map_or(0, Metadata::len);
+    log.seek(SeekFrom::Start(start.max(now.len().saturating_sub(LOG_BYTES_MAX))))?;
+    log.take(LOG_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Returns the authority's last problem document (RFC 8555, section 6.7) in words, with the likely cure. certbot's output may lack it.
+fn refusal(log: &str) -> Option<String> {
+    let (kind, rest) = log.rsplit_once("\"urn:ietf:params:acme:error:")?.1.split_once('"')?;
+    let detail = serde_json::Deserializer::from_str(rest.split_once("\"detail\":")?.1)
+        .into_iter::<String>()
+        .next()?
+        .ok()?;
+    let cure = match kind {
+        // certbot repeats such a request.
+        "badNonce" => return None,
+        "connection" => ". Open tcp/80 to everybody, also in your provider's firewall",
+        "dns" => ". Give the domain a record in public DNS",
+        "unauthorized" | "incorrectResponse" => {
+            ". Another server answers: check the records A and AAAA, and any CDN"
+        }
+        "caa" => ". Allow the authority in the domain's record CAA",
+        "rateLimited" => ". Wait for the end of that limit, or use --certificate",
+        "rejectedIdentifier" => ". Use a public domain, or --certificate",
+        _ => "",
+    };
+    // Each attempt has another token, which would make each failure a new one.
+    let words = detail.split_whitespace().map(|word| {
+        word.split_once(".well-known/").map_or(word, |(site, _)| site.trim_start_matches('"'))
+    });
+    let detail = shorten(Vec::from_iter(words).join(" ").trim_end_matches('.'), QUOTED_BYTES_MAX);
+    Some(format!("the authority says \"{detail}\"{cure}"))
 }
 
 /// Chooses the line of certbot's output that says why it has failed.
@@ -96,6 +139,18 @@ fn cause(output: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_log_gives_the_reason_of_the_authority_and_a_cure() {
+        let log = r#"{"type": "urn:ietf:params:acme:error:connection",
+            "detail": "Fetching http://a.example/.well-known/acme-challenge/x7: Timeout during connect", "status": 400}"#;
+        let said = refusal(log).unwrap();
+        assert!(
+            said.contains("Fetching http://a.example/ Timeout during connect\". Open tcp/80"),
+            "{said}"
+        );
+        assert_eq!(refusal(&log.replace("connection", "badNonce")), None);
+    }
 
     #[test]
     fn the_cause_is_the_detail_of_the_authority_or_the_last_line() {

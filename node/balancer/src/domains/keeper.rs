@@ -65,6 +65,11 @@ impl Keeper {
         }
     }
 
+    /// Returns the domains for which certbot was asked, and the file that has them.
+    pub fn into_record(self) -> (Vec<Domain>, PathBuf) {
+        (self.records.into_keys().collect(), self.file)
+    }
+
     /// Ends all pauses, because a person has asked.
     pub fn hurry(&mut self) {
         self.asked_at = Instant::now();

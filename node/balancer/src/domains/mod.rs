@@ -23,6 +23,7 @@ use baton_protocol::fleet::settings::definition::Domains;
 use baton_protocol::id::{GroupName, NodeId};
 use serde::{Deserialize, Serialize};
 
+pub use baton_host::line_files::domain_directory as own_lines;
 use certificate::Certificate;
 
 /// Directory with the grants, and with the certificates that people have given.
@@ -92,11 +93,6 @@ impl Grant {
 /// Returns the file with the certificate that a person has given to a group, and its key.
 pub fn own_certificate(group: &GroupName) -> PathBuf {
     format!("{DIRECTORY}/{group}.pem").into()
-}
-
-/// Returns the directory of the files with a person's own lines for the site of a group.
-pub fn own_lines(group: &GroupName) -> PathBuf {
-    format!("/etc/nginx/baton-domain/{group}").into()
 }
 
 /// Files of a certificate.

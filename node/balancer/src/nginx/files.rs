@@ -92,6 +92,13 @@ impl Places {
     }
 }
 
+/// Returns the files of a group, each before those that it needs, and its log.
+pub fn files_of(group: &GroupName) -> (Vec<PathBuf>, PathBuf) {
+    let Places { http, servers, location, proxy, count, cookie, challenge, log } =
+        Places::of(group);
+    (vec![http, location, proxy, servers, count, cookie, challenge], log)
+}
+
 /// Address of each server, and its weight if it gets users.
 pub(super) type Servers = BTreeMap<ServerName, (SocketAddr, Option<Weight>)>;
 

@@ -33,6 +33,7 @@ use behind::Health;
 pub(crate) use entrance::find as find_entrance;
 pub use errors::{ErrorLine, ErrorLogs};
 pub(crate) use files::Shares;
+pub use files::files_of;
 pub use site::{Survey, has_http2_directive, preview};
 pub use steering::Steering;
 pub use visit_log::VisitLog;

@@ -117,6 +117,40 @@ impl Layers {
         }
     }
 
+    /// Removes all layers that only this group's builds have made.
+    pub(super) async fn remove_all(engine: Engine, group: &GroupName) -> Result<(), String> {
+        let layers =
+            Self { engine, group: group.clone(), begun: Timestamp::now(), used: BTreeSet::new() };
+        if engine == Engine::Podman {
+            return layers.prune_images().await;
+        }
+        let known = std::fs::read(Self::list_file(group))
+            .ok()
+            .and_then(|list| serde_json::from_slice(&list).ok());
+        let known: BTreeMap<String, Known> = known.unwrap_or_default();
+        for ids in Vec::from_iter(known.into_keys()).chunks(REMOVED_MAX) {
+            engine
+                .ask(&[
+                    "builder",
+                    "prune",
+                    "--all",
+                    "--force",
+                    &format!("--filter=id={}", ids.join("|")),
+                ])
+                .await?;
+        }
+        Ok(())
+    }
+
+    fn list_file(group: &GroupName) -> PathBuf {
+        PathBuf::from(DIRECTORY).join(format!("{group}@docker.json"))
+    }
+
+    /// Returns the list of a group, and its scratch directory.
+    pub(super) fn places(group: &GroupName) -> [PathBuf; 2] {
+        [Self::list_file(group), PathBuf::from(DIRECTORY).join(group.as_str())]
+    }
+
     async fn list<T: DeserializeOwned>(&self, words: &[&str]) -> Result<Vec<T>, String> {
         let listed = serde_json::from_str::<Option<_>>(&self.engine.ask(words).await?);
         listed
@@ -170,7 +204,7 @@ impl Layers {
     }
 
     async fn prune_cache(&self, has_worked: bool) -> Result<(), String> {
-        let file = PathBuf::from(DIRECTORY).join(format!("{}@docker.json", self.group));
+        let file = Self::list_file(&self.group);
         let known = std::fs::read(&file).ok().and_then(|it| serde_json::from_slice(&it).ok());
         let entries =
             self.list(&["system", "df", "--verbose", "--format={{json .BuildCache}}"]).await?;

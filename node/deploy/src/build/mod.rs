@@ -8,6 +8,7 @@
 //! * `install`: the step for runtimes and dependencies; `installed`: keeps its result for later builds
 //! * `unit`: runs either kind, within limits; `guard`: cleans up after it; `taint`: forgets what a revoked key has left
 
+pub mod caches;
 mod command;
 mod earlier;
 mod guard;

@@ -15,7 +15,7 @@ use baton_protocol::trust::credential::Credential;
 use super::{command, installed};
 
 /// Place of one file for each group, beside the caches. It has a line for each key.
-const DIRECTORY: &str = "/var/cache/baton/+keys";
+pub(super) const DIRECTORY: &str = "/var/cache/baton/+keys";
 
 /// State of the caches during a build.
 pub(super) struct Taint {

@@ -122,7 +122,7 @@ impl GroupSources {
 }
 
 /// Returns the directory of a site, or of a group with `persist` from the mesh. It lies beside the data directory, which no service can see.
-fn directory_of(data_dir: &Path, group: &GroupName) -> PathBuf {
+pub fn directory_of(data_dir: &Path, group: &GroupName) -> PathBuf {
     let mut parent = std::path::absolute(data_dir)
         .unwrap_or_else(|_| data_dir.to_owned())
         .components()

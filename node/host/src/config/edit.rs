@@ -274,6 +274,27 @@ pub fn with_nginx(text: &str, group: &GroupName) -> Result<String, TomlError> {
     changed(text, |document| put_balancer(document, "nginx", group, group.as_str(), None))
 }
 
+/// Returns the text of a config file in which the list or the table at `key` lacks a group. One that is then empty goes.
+///
+/// # Errors
+/// The text is not TOML.
+pub fn without_entry(text: &str, key: &str, group: &GroupName) -> Result<String, TomlError> {
+    let mut document: DocumentMut = text.parse()?;
+    let Some(item) = place_of(&mut document, key).and_then(|(table, name)| table.get_mut(name))
+    else {
+        return Ok(text.to_owned());
+    };
+    let is_empty = if let Some(list) = item.as_array_mut() {
+        let position = list.iter().position(|name| name.as_str() == Some(group.as_str()));
+        position.map(|position| list.remove(position)).is_some() && list.is_empty()
+    } else {
+        item.as_table_like_mut()
+            .is_some_and(|table| table.remove(group.as_str()).is_some() && table.is_empty())
+    };
+    let rest = document.to_string();
+    Ok(if is_empty { without_key(&rest, key)?.unwrap_or(rest) } else { rest })
+}
+
 fn put_balancer(
     document: &mut DocumentMut,
     key: &str,

@@ -36,7 +36,7 @@ pub use file::read;
 pub use table::{KEYS, Key, Shape};
 
 pub use container::{ContainerConfig, PORT_VARIABLE};
-pub use definitions::{Definitions, GroupSources};
+pub use definitions::{Definitions, GroupSources, directory_of};
 pub use gate::{Condition, GateCheck, GateConfig, PrometheusCheck};
 pub use group::{GroupConfig, SecondSlot};
 pub use hooks::{Hook, HooksConfig};

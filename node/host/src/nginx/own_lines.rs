@@ -137,6 +137,11 @@ impl OwnLines {
     }
 }
 
+/// Returns whether a file has a directive outside of its blocks.
+pub fn sets(text: &str, directive: &'static str) -> bool {
+    syntax::read(&vec![(PathBuf::from(MAIN), text.to_owned())]).all(directive).next().is_some()
+}
+
 /// Returns a main text with the files that it includes. A file that cannot be read counts as empty, and nginx will name it.
 fn with_included(main: String) -> Texts {
     let mut texts = vec![(PathBuf::from(MAIN), main)];

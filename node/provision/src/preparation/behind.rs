@@ -14,10 +14,8 @@ use super::front::{add_own_lines, add_running_nginx, stored, update};
 use baton_balancer::domains::Grant;
 use baton_balancer::nginx::Survey;
 use baton_balancer::program;
+use baton_host::line_files::CONNECTIONS;
 use baton_host::site::Edition;
-
-/// Lines that a person may change.
-const OWN_LINES: &str = "# A reload of nginx closes idle connections, and a request that the outer balancer sends just then fails. So none stays open.\nkeepalive_timeout 0;\n";
 
 /// Site that a server is to have for an outer balancer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,7 +33,7 @@ impl Outer {
             return before.map_or(Ok(()), |it| withdraw(plan, group, it));
         };
         let port = behind.port;
-        let survey = if program::named("nginx").is_some() {
+        let survey = if program::named("nginx").is_some() && !plan.packages.contains("nginx") {
             Survey::of(group, &[])?
         } else {
             Survey::of_package(group)
@@ -63,7 +61,7 @@ impl Outer {
             withdraw(plan, other, grant)?;
         }
         add_running_nginx(plan, &[port], None)?;
-        add_own_lines(plan, group, &[("connections.conf", OWN_LINES)]);
+        add_own_lines(plan, group, &[CONNECTIONS]);
         let file = before.as_ref().map_or(survey.file, |it| it.file.clone());
         let grant = Grant {
             domains: Domains::default(),
@@ -106,7 +104,7 @@ fn withdraw(plan: &mut Plan, group: &GroupName, grant: Grant) -> Result<(), Stri
 }
 
 /// Whether a file has the site of Debian's package, and nobody has made anything of it.
-fn is_welcome_page(file: &Path) -> bool {
+pub(super) fn is_welcome_page(file: &Path) -> bool {
     let is_own_page = |it: &std::fs::DirEntry| it.file_name() != "index.nginx-debian.html";
     file == Path::new(DEFAULT_SITE)
         && file.is_symlink()

@@ -5,9 +5,12 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::lines::LinesChange;
+use super::unfinished::at;
 use baton_api::systemctl::systemctl;
 use baton_balancer::configuration::files::difference;
 use baton_files::access::{Access, temporary_file};
@@ -15,6 +18,7 @@ use baton_files::file::{Replacement, replace};
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::nginx::own_lines::OwnLines;
 use baton_host::nginx::site_rules::Facts;
+use baton_host::processes;
 use baton_host::site::{self, Edition, Site};
 use baton_protocol::baton_toml::site::SiteRules;
 use baton_protocol::id::GroupName;
@@ -45,11 +49,14 @@ pub(super) struct NewFile {
 }
 
 pub(super) enum Change {
-    /// Packages of the system.
-    Install(Vec<&'static str>),
     /// Removal of the site that comes with the package.
     DropDefaultSite,
     Run(Vec<String>),
+    /// Start of a unit, now and at each boot.
+    Start(&'static str),
+    /// Own lines of a person, with the words for the difference.
+    Lines(LinesChange, String),
+    ReloadNginx,
     Directory(PathBuf, Rights),
     File(NewFile),
     /// File of baton's own, with the words for its effect.
@@ -78,9 +85,29 @@ impl Change {
         Self::Run(words.iter().map(|it| (*it).to_owned()).collect())
     }
 
+    /// Whether nginx must read its files after this change.
+    pub(super) fn is_for_nginx(&self) -> bool {
+        matches!(
+            self,
+            Self::DropDefaultSite | Self::Lines(..) | Self::Site { .. } | Self::ReloadNginx
+        )
+    }
+
+    /// Returns the rank in a plan. No site opens before a person's lines close their paths, and the daemon never has a group that cannot run.
+    pub(super) fn phase(&self) -> u8 {
+        match self {
+            Self::DropDefaultSite | Self::Run(_) | Self::Directory(..) | Self::File(_) => 0,
+            Self::Lines(..) => 1,
+            Self::Start(_) | Self::Site { .. } | Self::ReloadNginx => 2,
+            Self::Replace { .. } | Self::Configure { .. } => 3,
+        }
+    }
+
     pub(super) fn in_words(&self) -> String {
         match self {
-            Self::Install(packages) => format!("install the packages {}", packages.join(" ")),
+            Self::Start(unit) => format!("run systemctl enable --now {unit}"),
+            Self::Lines(_, words) => words.clone(),
+            Self::ReloadNginx => "let nginx read its files".to_owned(),
             Self::DropDefaultSite => "turn off the welcome page of nginx".to_owned(),
             Self::Run(words) => format!("run {}", words.join(" ")),
             Self::Directory(path, rights) => {
@@ -119,12 +146,10 @@ impl Change {
     }
 
     pub(super) fn make(&self) -> Result<(), String> {
-        let at = |path: &Path| {
-            let path = path.display().to_string();
-            move |error: io::Error| format!("{path}: {error}")
-        };
         match self {
-            Self::Install(packages) => install(packages),
+            Self::Start(unit) => systemctl(&["enable", "--now", unit]),
+            Self::Lines(change, _) => change.make(),
+            Self::ReloadNginx => reload_nginx(),
             Self::DropDefaultSite if !Path::new(DEFAULT_SITE).is_symlink() => Ok(()),
             Self::DropDefaultSite => {
                 fs::remove_file(DEFAULT_SITE).map_err(at(Path::new(DEFAULT_SITE)))
@@ -221,6 +246,14 @@ impl Rights {
 impl NewFile {
     /// Makes the file appear whole. Fails if one has appeared meanwhile.
     fn write(&self) -> io::Result<()> {
+        self.put(false)
+    }
+
+    pub(super) fn replace(&self) -> io::Result<()> {
+        self.put(true)
+    }
+
+    fn put(&self, replaces: bool) -> io::Result<()> {
         let (parent, (user, group)) =
             (self.path.parent().unwrap_or(&self.path), self.rights.ids()?);
         Access::Public.directory(parent)?;
@@ -229,7 +262,9 @@ impl NewFile {
         fchown(file.as_file(), user, group)?;
         file.as_file().set_permissions(Permissions::from_mode(self.rights.mode & 0o777))?;
         file.as_file().sync_all()?;
-        file.persist_noclobber(&self.path).map(drop).map_err(|it| it.error)
+        let kept =
+            if replaces { file.persist(&self.path) } else { file.persist_noclobber(&self.path) };
+        kept.map(drop).map_err(|it| it.error)
     }
 }
 
@@ -243,24 +278,29 @@ fn make_directory(path: &Path, rights: &Rights) -> io::Result<()> {
     fs::rename(&new, path)
 }
 
-fn install(packages: &[&str]) -> Result<(), String> {
-    // needrestart would restart other services, outside of any permit.
-    let apt = [
-        "env",
-        "DEBIAN_FRONTEND=noninteractive",
-        "NEEDRESTART_SUSPEND=1",
-        "apt-get",
-        "-qy",
-        "-oDPkg::Lock::Timeout=300",
-        // Nobody could answer dpkg's question about a configuration file that is there already. The file stays.
-        "-oDPkg::Options::=--force-confdef",
-        "-oDPkg::Options::=--force-confold",
-    ];
-    // One broken source of packages fails the update, and may not matter.
-    let updated = output(&[&apt[..], &["update"]].concat());
-    output(&[&apt[..], &["install", "--no-remove"], packages].concat())
-        .map(drop)
-        .map_err(|why| updated.err().into_iter().chain([why]).collect::<Vec<_>>().join("\n"))
+/// Returns once a running nginx has new workers. A reload only sends a signal, and succeeds although nginx keeps its old files.
+pub(super) fn reload_nginx() -> Result<(), String> {
+    output(&["nginx", "-t", "-q"])?;
+    let (before, began) = (nginx_processes(), Instant::now());
+    systemctl(&["try-reload-or-restart", "nginx"])?;
+    while !before.is_empty() && nginx_processes().iter().all(|process| before.contains(process)) {
+        if began.elapsed() > super::SETTLES_WITHIN {
+            return Err(
+                "nginx goes on with its old files. For the cause: tail /var/log/nginx/error.log"
+                    .to_owned(),
+            );
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Ok(())
+}
+
+/// Returns the processes of the system's nginx, without those in containers.
+pub(super) fn nginx_processes() -> Vec<u32> {
+    let is_nginx = |process: &u32| {
+        processes::control_group(*process).is_some_and(|unit| unit.ends_with("nginx.service"))
+    };
+    processes::all().into_iter().filter(is_nginx).collect()
 }
 
 fn load_site(path: &Path) -> Result<(), String> {
@@ -270,8 +310,7 @@ fn load_site(path: &Path) -> Result<(), String> {
                 .to_owned(),
         );
     }
-    systemctl(&["enable", "nginx"])?;
-    systemctl(&["reload-or-restart", "nginx"])
+    systemctl(&["enable", "--now", "nginx"])
 }
 
 /// Runs a program to its end, and returns its output.

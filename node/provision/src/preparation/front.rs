@@ -10,7 +10,7 @@ use baton_protocol::id::GroupName;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
-use super::change::{Change, NewFile, Rights, indented, output};
+use super::change::{Change, NewFile, Rights, indented, nginx_processes};
 use super::kind::add_nginx;
 use baton_api::systemctl::systemctl;
 use baton_api::view::local_time;
@@ -21,8 +21,9 @@ use baton_balancer::nginx::{Survey, preview};
 use baton_balancer::program;
 use baton_files::access::Access;
 use baton_files::saved;
-use baton_host::clock;
+use baton_host::line_files::{DOMAIN_UPLOADS, Preset, place};
 use baton_host::site::Edition;
+use baton_host::{clock, processes, tcp_table};
 
 /// Timers by which the packages of certbot renew certificates.
 const TIMERS: [&str; 3] = ["certbot.timer", "certbot-renew.timer", "snap.certbot.renew.timer"];
@@ -81,14 +82,17 @@ impl Front {
         let lacks_certbot =
             !self.domains.has_own_certificate && program::named("certbot").is_none();
         add_running_nginx(plan, &[80, 443], lacks_certbot.then_some("certbot"))?;
-        let survey = if program::named("nginx").is_some() {
+        let survey = if !plan.packages.contains("nginx") {
             Survey::of(group, &self.domains.names)?
         } else {
             Survey::of_package(group)
         };
-        if !self.domains.has_own_certificate && !lacks_certbot && !TIMERS.into_iter().any(runs) {
+        if !self.domains.has_own_certificate
+            && !plan.packages.contains("certbot")
+            && !TIMERS.into_iter().any(runs)
+        {
             match TIMERS.into_iter().find(|it| systemctl(&["cat", it]).is_ok()) {
-                Some(timer) => plan.changes.push(Change::run(&["systemctl", "enable", "--now", timer])),
+                Some(timer) => plan.changes.push(Change::Start(timer)),
                 None => plan.notes.push("certbot has no timer. Unless cron runs `certbot renew`, only a running baton renews certificates".to_owned()),
             }
         }
@@ -189,9 +193,7 @@ pub(super) fn add_running_nginx(
     package: Option<&'static str>,
 ) -> Result<(), String> {
     for &port in ports {
-        let by_nginx =
-            || runs("nginx") && output(&["nginx", "-T"]).is_ok_and(|it| listens(&it, port));
-        if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() && !by_nginx() {
+        if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() && !is_of_nginx(port) {
             return Err(format!(
                 "another program than nginx has port {port}. To find it: ss -ltnp 'sport = {port}'"
             ));
@@ -199,20 +201,16 @@ pub(super) fn add_running_nginx(
     }
     add_nginx(plan, package)?;
     if program::named("nginx").is_none() || !runs("nginx") {
-        plan.changes.push(Change::run(&["systemctl", "enable", "--now", "nginx"]));
+        plan.changes.push(Change::Start("nginx"));
     }
     Ok(())
 }
 
 /// Adds the first files with a person's own lines for a site, and these `further` ones. A person may delete or rename them.
-pub(super) fn add_own_lines(plan: &mut Plan, group: &GroupName, further: &[(&str, &str)]) {
-    let uploads = "# Files *.conf in this directory are for the block server, and *.location for its location.\nclient_max_body_size 100m;\n";
-    let files = [&[("uploads.conf", uploads)], further].concat();
+pub(super) fn add_own_lines(plan: &mut Plan, group: &GroupName, further: &[Preset]) {
+    let presets = [DOMAIN_UPLOADS].iter().chain(further).filter(|_| !own_lines(group).exists());
     plan.changes.extend(
-        files
-            .iter()
-            .filter(|_| !own_lines(group).exists())
-            .map(|(name, text)| new_file(own_lines(group).join(name), text)),
+        presets.filter_map(|preset| Some(new_file(place(group, preset.path)?, preset.text))),
     );
 }
 
@@ -230,13 +228,13 @@ pub(super) fn update(group: &GroupName, before: &Grant, grant: &Grant) -> Option
     Some(format!("\nupdate the site in {}:{}", grant.file.display(), indented(&lines)))
 }
 
-/// Returns whether a configuration of nginx has a `listen` with this port.
-fn listens(config: &str, port: u16) -> bool {
-    let lines =
-        config.lines().flat_map(|it| it.split('#').next().unwrap_or_default().split([';', '{']));
-    let mut addresses =
-        lines.filter_map(|it| it.trim().strip_prefix("listen")?.split_whitespace().next());
-    addresses.any(|it| it.rsplit(':').next() == Some(&port.to_string()))
+/// Returns whether nginx listens at a port. Its files do not tell, because it may not have read them.
+pub(super) fn is_of_nginx(port: u16) -> bool {
+    let own =
+        BTreeSet::from_iter(nginx_processes().into_iter().filter_map(processes::sockets).flatten());
+    tcp_table::listening().is_ok_and(|all| {
+        all.iter().any(|socket| socket.local.port() == port && own.contains(&socket.inode))
+    })
 }
 
 /// Returns the change that stores a grant. A first one shows the site as it will be with its certificates.
@@ -273,16 +271,4 @@ fn change_to(group: &GroupName, before: Option<&Grant>, grant: &Grant) -> Result
         words.extend(before.and_then(|before| update(group, before, grant)));
     }
     stored(group, grant, words)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_line_in_force_gives_a_port_to_nginx() {
-        let config =
-            "server { listen [::]:80 default_server;\n\t# listen 443 ssl;\n\tlisten 8443; }";
-        assert!(listens(config, 80) && !listens(config, 443));
-    }
 }

@@ -12,6 +12,7 @@ use baton_api::systemctl::systemctl;
 use baton_files::engine::Engine;
 use baton_files::paths::{DATA_DIR, current_link};
 use baton_host::config::GroupConfig;
+use baton_host::line_files::SITE_UPLOADS;
 use baton_host::site::{self, Edition, Site};
 use baton_service::effect::kind_of;
 
@@ -73,7 +74,7 @@ pub(super) fn engine_of(kind: GroupKind) -> Option<Engine> {
     }
 }
 
-fn has_program(name: &str) -> bool {
+pub(super) fn has_program(name: &str) -> bool {
     PROGRAMS.iter().any(|it| Path::new(it).join(name).is_file())
 }
 
@@ -86,7 +87,7 @@ fn add_packages(plan: &mut Plan, packages: Vec<&'static str>) -> Result<(), Stri
                 all.join(" ")
             ));
         }
-        _ => plan.changes.push(Change::Install(packages)),
+        _ => plan.packages.extend(packages.into_iter().map(str::to_owned)),
     }
     Ok(())
 }
@@ -96,26 +97,23 @@ pub(super) fn add_nginx(
     plan: &mut Plan,
     further: impl IntoIterator<Item = &'static str>,
 ) -> Result<(), String> {
-    let is_new = !has_program("nginx")
-        && !plan.changes.iter().any(|it| matches!(it, Change::DropDefaultSite));
+    let is_new = !has_program("nginx");
     add_packages(plan, is_new.then_some("nginx").into_iter().chain(further).collect())?;
-    plan.changes.extend(is_new.then_some(Change::DropDefaultSite));
+    if is_new && !plan.drops_welcome_page() {
+        plan.changes.push(Change::DropDefaultSite);
+    }
     Ok(())
 }
 
 pub(super) fn add_engine(plan: &mut Plan, engine: Engine) -> Result<(), String> {
     engine.obstacle().map_or(Ok(()), Err)?;
-    // Debian 12 has no package docker-buildx, because its Docker has BuildKit itself.
-    let is_offered = |package| output(&["apt-cache", "show", package]).is_ok();
-    let packages = match engine {
-        _ if engine.program().is_ok() => Vec::new(),
-        Engine::Docker if is_offered("docker-buildx") => vec!["docker.io", "docker-buildx"],
-        Engine::Docker => vec!["docker.io"],
-        Engine::Podman => vec!["podman"],
-    };
-    add_packages(plan, packages)?;
+    let package = if engine == Engine::Docker { "docker.io" } else { "podman" };
+    add_packages(plan, Vec::from_iter(engine.program().is_err().then_some(package)))?;
     if engine == Engine::Docker && systemctl(&["is-active", "docker"]).is_err() {
-        plan.changes.push(Change::run(&["systemctl", "enable", "--now", "docker"]));
+        plan.changes.push(Change::Start("docker"));
+    } else if !plan.packages.contains(package) {
+        output(&["timeout", "60", &engine.program()?.to_string_lossy(), "ps", "--quiet"])
+            .map_err(|why| format!("{engine} does not answer: {why}"))?;
     }
     Ok(())
 }
@@ -143,6 +141,8 @@ fn add_site(
         Some(text) => text.contains(&format!("listen {port} ")),
         None => own() == Some(port) && current_link(Path::new(DATA_DIR), group).exists(),
     };
+    // So it is with a welcome page that an interrupted command has left.
+    let has_port = has_port || (plan.is_resumed && port == 80 && super::front::is_of_nginx(port));
     if !has_port && TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_err() {
         return Err(format!(
             "another site or program has port {port}. Choose a free one with --port"
@@ -160,19 +160,15 @@ fn add_site(
             .replace("@DIRECTORY@", &settings.unit.directory.to_string_lossy())
     };
     if is_php && !site::pool_file(group).exists() {
-        let limit = (
-            site::own_lines(group).join("uploads.conf"),
-            "client_max_body_size 100m;\n".to_owned(),
-        );
-        let files = [limit, (site::pool_file(group), fill(include_str!("pool.conf")))];
+        let limit = (site::own_lines(group).join("uploads.conf"), SITE_UPLOADS.text.to_owned());
+        let files = [limit, (site::pool_file(group), pool(group))];
         let new = |(path, text)| {
             Change::File(NewFile { path, text, rights: Rights::public(), is_secret: false })
         };
         plan.changes.extend(files.into_iter().filter(|(path, _)| !path.exists()).map(new));
         plan.notes.push(format!(
             "PHP's own sessions will be files that no other server sees. If the application calls session_start, set \
-             php_value[session.save_path] in {} to shared storage, or keep sessions in a database",
-            site::pool_file(group).display()
+             php_value[session.save_path] to shared storage in the php.conf of: baton group set {group} --lines DIRECTORY. Or keep sessions in a database"
         ));
     }
     let second = TcpListener::bind((Ipv6Addr::LOCALHOST, 0))
@@ -188,9 +184,7 @@ fn add_site(
         );
     let text = signed(&fill(&body));
     match present {
-        Some(present)
-            if present.split_once('\n').is_none_or(|(_, body)| signed(body) != present) =>
-        {
+        Some(present) if !is_unchanged(&present) => {
             let how = match Edition::of_site(group) {
                 Edition::First => format!(
                     ". It is the site of baton 0.5. For today's, move your changes to {}/own.conf, delete the site's file without a reload of nginx, and repeat this command",
@@ -217,6 +211,18 @@ fn add_site(
 fn tool_files() -> String {
     let names = site::TOOL_FILES.map(|name| name.replace('.', "\\.").replace('*', "[^/]*"));
     format!("/({})$", names.join("|"))
+}
+
+/// Returns the first configuration of a group's PHP-FPM.
+pub(super) fn pool(group: &GroupName) -> String {
+    include_str!("pool.conf")
+        .replace("@GROUP@", group.as_str())
+        .replace("@SOCKET@", &site::php_socket(group).to_string_lossy())
+}
+
+/// Whether a site is as baton has written it.
+pub(super) fn is_unchanged(site: &str) -> bool {
+    site.split_once('\n').is_some_and(|(_, body)| signed(body) == site)
 }
 
 /// Puts a line above a file by which baton sees whether a person has changed it.

@@ -2,74 +2,53 @@
 //!
 //! All this gives power over the machine. So only a command of root does it, after a person has seen the [`Plan`], and never a daemon.
 //!
-//! * `change`: single changes; `kind`: those for a container or a site; [`model`]: those that make a server like another one;
-//!   [`front`]: those for the domains of a balancer; [`behind`]: those for an outer balancer
+//! * `request`: what a server must have; `change`: single changes; `unfinished`: those that an interruption has left
+//! * `kind`: changes for a container or a site; [`model`]: those that make a server like another one; [`front`]: those for the domains of
+//!   a balancer; [`behind`]: those for an outer balancer; [`lines`]: those for a person's own lines
+//! * `apt`: packages; `firewall`: closed ports; [`undo`]: the reverse of it all, for a removed group
 
+mod apt;
 pub mod behind;
 mod change;
+mod firewall;
 pub mod front;
 mod kind;
+pub mod lines;
 pub mod model;
+mod request;
+pub mod undo;
+mod unfinished;
 
+use std::collections::BTreeSet;
+use std::fs::File;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
-use baton_protocol::fleet::settings::definition::GroupKind;
-use baton_protocol::id::GroupName;
 use serde::{Deserialize, Serialize};
 
+use baton_api::systemctl::{DAEMON_UNIT, systemctl};
 use baton_files::paths::DEFAULT_CONFIG;
-use baton_host::config::{self, Config, edit};
+use baton_host::config::{self, Config, GroupConfig, UnitOrigin, edit};
 use change::Change;
-use front::Front;
-use model::Model;
+use lines::LinesChange;
+pub use request::{Blueprint, Request, Role};
+pub use unfinished::PROGRESS;
+use unfinished::Unfinished;
 
-/// State that a server is to get.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Request {
-    /// Group that the server is to run.
-    pub group: GroupName,
-    /// Port that the mesh has for the group.
-    pub port: Option<u16>,
-    /// Kind of the group.
-    pub kind: Option<GroupKind>,
-    /// Server to imitate.
-    pub like: Option<Model>,
-    /// Whether the server only builds the group's releases, and runs none.
-    #[serde(default)]
-    pub only_builds: bool,
-    /// Site that the server is to have as a balancer of the group.
-    #[serde(default)]
-    pub front: Option<Front>,
-    /// Site that the server is to have for an outer balancer.
-    #[serde(default)]
-    pub outer: Option<behind::Outer>,
-}
-
-impl Request {
-    /// Returns whether a server needs more than baton itself.
-    pub fn asks_for_anything(&self) -> bool {
-        self.kind.is_some() || self.like.is_some() || self.front.is_some() || self.outer.is_some()
-    }
-
-    /// Returns the request that asks for nothing.
-    pub fn of(group: &GroupName) -> Self {
-        Self {
-            group: group.clone(),
-            port: None,
-            kind: None,
-            like: None,
-            only_builds: false,
-            front: None,
-            outer: None,
-        }
-    }
-}
+/// Time for nginx to open its ports, and for an engine to answer.
+const SETTLES_WITHIN: Duration = Duration::from_secs(15);
 
 /// Changes that this server still needs. After a failure or a kill, a new plan has the remaining ones.
-pub struct Plan {
+#[derive(Default)]
+struct Plan {
+    /// Packages, which come before all other changes.
+    packages: BTreeSet<String>,
     changes: Vec<Change>,
     /// Remarks for a person, such as on a file that stays as it is.
     notes: Vec<String>,
+    /// Hash of the own lines, if the plan changes any.
+    lines: Option<String>,
+    is_resumed: bool,
 }
 
 /// Plan in words.
@@ -79,14 +58,95 @@ pub struct Shown {
     pub changes: Vec<String>,
     /// Remarks.
     pub notes: Vec<String>,
+    /// Hashes of the own lines among the changes.
+    #[serde(default)]
+    pub lines: BTreeSet<String>,
+}
+
+/// Compares this server with a request. Changes nothing, and blocks.
+///
+/// # Errors
+/// The server cannot be prepared, for the returned reason.
+pub fn plan(request: &Request) -> Result<Shown, String> {
+    let _lock = unfinished::lock()?;
+    let mut shown =
+        Plan::of(request, unfinished::load(&Unfinished::path(&request.group))?)?.shown();
+    shown.notes.extend(firewall::note(&request.open_ports()));
+    Ok(shown)
+}
+
+/// Makes the changes if they still are the ones that were shown, and checks the outcome. Blocks.
+///
+/// # Errors
+/// A change has failed, and the later ones were not made. Or the server still differs.
+pub fn carry_out(request: &Request, shown: &Shown, reloads: bool) -> Result<(), String> {
+    let (lock, record) = (unfinished::lock()?, Unfinished::path(&request.group));
+    let plan = Plan::of(request, unfinished::load(&record)?)?;
+    if plan.shown().changes != shown.changes {
+        return Err("the server has changed since its plan was shown".to_owned());
+    }
+    let changes_nginx = plan.changes.iter().any(Change::is_for_nginx);
+    unfinished::store(
+        &record,
+        &Unfinished {
+            packages: plan.packages.clone(),
+            has_new_nginx: plan.drops_welcome_page(),
+            changes_nginx,
+        },
+    )?;
+    plan.install(&lock)?;
+    unfinished::store(
+        &record,
+        &Unfinished {
+            changes_nginx,
+            has_new_nginx: plan.drops_welcome_page(),
+            ..Unfinished::default()
+        },
+    )?;
+    plan.changes.iter().try_for_each(Change::make)?;
+    check_outcome(request)?;
+    let is_for_daemon =
+        |change: &Change| !matches!(change, Change::Lines(..) | Change::ReloadNginx);
+    if reloads
+        && (plan.is_resumed || !plan.packages.is_empty() || plan.changes.iter().any(is_for_daemon))
+    {
+        reload_daemon()?;
+    }
+    unfinished::delete(&record)
+}
+
+fn reload_daemon() -> Result<(), String> {
+    if systemctl(&["is-active", DAEMON_UNIT]).is_ok() {
+        systemctl(&["reload", DAEMON_UNIT])
+    } else {
+        Ok(())
+    }
+}
+
+/// Waits until a new plan is empty.
+fn check_outcome(request: &Request) -> Result<(), String> {
+    let began = Instant::now();
+    loop {
+        let outcome = Plan::of(request, None).and_then(|rest| {
+            // A system may forbid packages to start their units, such as the timer of certbot.
+            rest.changes
+                .iter()
+                .filter(|change| matches!(change, Change::Start(_)))
+                .try_for_each(Change::make)?;
+            rest.shown().changes.first().map_or(Ok(()), |words| {
+                let first = words.lines().next().unwrap_or_default().trim_end_matches(':');
+                Err(format!("this has had no effect: {first}. For the cause: journalctl -e"))
+            })
+        });
+        if outcome.is_ok() || began.elapsed() > SETTLES_WITHIN {
+            return outcome;
+        }
+        std::thread::sleep(Duration::from_millis(250));
+    }
 }
 
 impl Plan {
-    /// Compares this server with a request. Changes nothing, and blocks.
-    ///
-    /// # Errors
-    /// The server cannot be prepared, for the returned reason.
-    pub fn of(request: &Request) -> Result<Self, String> {
+    fn of(request: &Request, unfinished: Option<Unfinished>) -> Result<Self, String> {
         let (group, before) = (&request.group, config_text()?);
         let unreadable = |error| format!("{DEFAULT_CONFIG}: {error}");
         let served = request.kind.filter(|_| !request.only_builds);
@@ -100,7 +160,9 @@ impl Plan {
             after = edit::with_builds(&after, group, engine).map_err(unreadable)?;
         }
         let config = config_in(&after)?;
-        let mut plan = Self { changes: Vec::new(), notes: Vec::new() };
+        let changes_nginx = unfinished.as_ref().is_some_and(|earlier| earlier.changes_nginx)
+            && kind::has_program("nginx");
+        let mut plan = unfinished.map(Self::resume).unwrap_or_default();
         if let Some(model) = &request.like {
             model.add_to(&mut plan)?;
         }
@@ -115,7 +177,10 @@ impl Plan {
         if let Some(outer) = &request.outer {
             outer.add_to(&mut plan, group)?;
         }
-        // The last change, so that the daemon never has a group that cannot run.
+        plan.add_lines(request, config.groups.get(group))?;
+        if changes_nginx || plan.changes.iter().any(Change::is_for_nginx) {
+            plan.changes.push(Change::ReloadNginx);
+        }
         if after != before {
             let mut table =
                 edit::only_group(&after, group).map_err(unreadable)?.unwrap_or_default();
@@ -124,23 +189,92 @@ impl Plan {
             }
             plan.changes.push(Change::Configure { text: after, table });
         }
+        plan.changes.sort_by_key(Change::phase);
         Ok(plan)
     }
 
-    /// Returns the plan for a person.
-    pub fn shown(&self) -> Shown {
-        Shown {
-            changes: self.changes.iter().map(Change::in_words).collect(),
-            notes: self.notes.clone(),
+    fn resume(Unfinished { packages, has_new_nginx, .. }: Unfinished) -> Self {
+        // If apt has never begun, the present request decides what is needed.
+        let has_begun =
+            apt::is_interrupted() || packages.iter().any(|package| apt::is_configured(package));
+        let packages = if has_begun { packages } else { BTreeSet::new() };
+        let site = Path::new(change::DEFAULT_SITE);
+        let drops = has_new_nginx
+            && ((packages.contains("nginx") && !apt::is_configured("nginx"))
+                || behind::is_welcome_page(site));
+        Self {
+            packages,
+            changes: Vec::from_iter(drops.then_some(Change::DropDefaultSite)),
+            is_resumed: true,
+            ..Self::default()
         }
     }
 
-    /// Makes the changes. Blocks.
-    ///
-    /// # Errors
-    /// A change has failed, and the later ones were not made.
-    pub fn carry_out(&self) -> Result<(), String> {
-        self.changes.iter().try_for_each(Change::make)
+    fn add_lines(
+        &mut self,
+        request: &Request,
+        settings: Option<&GroupConfig>,
+    ) -> Result<(), String> {
+        let Some(wanted) = request.lines.clone() else { return Ok(()) };
+        wanted.files.check()?;
+        let php_user = match settings.map(|settings| &settings.unit.origin) {
+            Some(UnitOrigin::Generated { user: Some(user) }) => user.clone(),
+            _ => baton_host::site::web_user().to_owned(),
+        };
+        let change = LinesChange { group: request.group.clone(), wanted, php_user };
+        let (words, changes_files) = change.differences()?;
+        self.lines = changes_files.then(|| change.wanted.hash.clone());
+        if change.changes_php() {
+            self.notes.push(format!(
+                "PHP gets its lines at its next start: baton restart -g {}",
+                request.group
+            ));
+        }
+        // A new preset or pool must fit the lines, and those of an interrupted command may be untested.
+        let has_new_file =
+            self.is_resumed || self.changes.iter().any(|change| matches!(change, Change::File(_)));
+        if !words.is_empty() {
+            self.changes.push(Change::Lines(change, words.join("\n")));
+        } else if !change.wanted.files.0.is_empty()
+            && (has_new_file || !lines::Written::path(&request.group).exists())
+        {
+            self.changes.push(Change::Lines(change, "test the group's own lines".to_owned()));
+        }
+        Ok(())
+    }
+
+    fn drops_welcome_page(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, Change::DropDefaultSite))
+    }
+
+    fn shown(&self) -> Shown {
+        let mut packages = Vec::from_iter(self.packages.iter().map(String::as_str));
+        packages.sort_by_key(|package| *package != "nginx");
+        let install =
+            (!packages.is_empty()).then(|| format!("install the packages {}", packages.join(" ")));
+        let resumed =
+            self.is_resumed.then(|| "finish what an earlier command has begun".to_owned());
+        let changes =
+            resumed.into_iter().chain(install).chain(self.changes.iter().map(Change::in_words));
+        Shown {
+            changes: changes.collect(),
+            notes: self.notes.clone(),
+            lines: self.lines.iter().cloned().collect(),
+        }
+    }
+
+    fn install(&self, lock: &File) -> Result<(), String> {
+        if self.packages.is_empty() {
+            return Ok(());
+        }
+        unfinished::progress("installs packages");
+        apt::install(&self.packages, lock).or_else(|why| {
+            // The package starts nginx, which its welcome page prevents without IPv6, or beside another program at port 80.
+            if !self.drops_welcome_page() || !Path::new(change::DEFAULT_SITE).is_symlink() {
+                return Err(why);
+            }
+            Change::DropDefaultSite.make().and_then(|()| apt::install(&self.packages, lock))
+        })
     }
 }
 

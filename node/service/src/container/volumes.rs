@@ -41,7 +41,7 @@ pub struct Volumes {
 }
 
 /// Returns the beginning of the names of a group's volumes.
-pub(crate) fn prefix(group: &GroupName) -> String {
+pub fn prefix(group: &GroupName) -> String {
     format!("baton-{group}__")
 }
 

@@ -3,6 +3,7 @@
 mod balancer;
 mod disks;
 mod reach;
+mod setup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -71,6 +72,7 @@ pub(crate) struct SelfCheck {
     /// Facts that need no further look.
     known: NodeHealth,
     config: Arc<Config>,
+    setup: setup::Setup,
     targets: Vec<Target>,
     /// All groups of the mesh. A node can follow a source for any of them.
     all_groups: Vec<GroupName>,
@@ -142,6 +144,7 @@ impl SelfCheck {
                 ..NodeHealth::default()
             },
             config: Arc::clone(config),
+            setup: setup::Setup::new(node, config),
             targets: targets.map(|(_, member)| Target::from(member)).collect(),
             all_groups: fleet.groups().keys().cloned().collect(),
             adopted: adopted.map(|(name, _)| name.clone()).collect(),
@@ -179,7 +182,14 @@ impl SelfCheck {
                 .map(|group| (group.clone(), Fitness::variables_of(&config, group)));
             all.filter(|(_, problems)| !problems.is_empty()).collect()
         });
+        let (config, groups, setup) =
+            (Arc::clone(&self.config), self.all_groups.clone(), self.setup);
+        let compared =
+            tokio::task::spawn_blocking(move || (setup.drift(), setup.local(&config, &groups)));
+        let (drift, local_setup) = compared.await.unwrap_or_default();
         let health = NodeHealth {
+            drift,
+            local_setup,
             variables: variables.await.unwrap_or_default(),
             has_open_page: self.config.monitoring.web_listen.is_some()
                 && self.config.monitoring.web_sign_in == Some(false),

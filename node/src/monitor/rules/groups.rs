@@ -78,7 +78,9 @@ fn of_users(group: &GroupView) -> Vec<Finding> {
 fn of_servers(seen: &Observations, group: &GroupView) -> Vec<Finding> {
     let (name, mut found) = (&group.name, Vec::new());
     for (server, _) in group.states.iter().filter(|(server, state)| {
-        **state == ServiceState::Down && !group.stopped.contains_key(*server)
+        **state == ServiceState::Down
+            && !group.stopped.contains_key(*server)
+            && !group.held.contains_key(*server)
     }) {
         let fixes = servers::service_fixes(seen, server, name);
         found.push(match group.unavailable.get(server) {
@@ -106,6 +108,7 @@ fn of_servers(seen: &Observations, group: &GroupView) -> Vec<Finding> {
             .iter()
             .map(|(server, text)| FindingKind::Service.of_group(name, text).on(server)),
     );
+    found.extend(group.held.iter().filter_map(|(server, lack)| super::held(name, server, lack)));
     found.extend(group.half_given_back.iter().map(|server| {
         let problem = format!("giving it back was interrupted on {server}, which takes no release");
         FindingKind::Adoption

@@ -1,11 +1,12 @@
 //! The rules that make the list of problems, from the state of the mesh and the self-check of each server.
 //!
-//! * `mesh`, [`connections`], `servers`, `groups`, `balancer`, `followers`, `sites`: the rules; `files`: those for a server without a daemon
+//! * `mesh`, [`connections`], `servers`, `groups`, `drift`, `balancer`, `followers`, `sites`: the rules; `files`: those for a server without a daemon
 //! * `obscured`: when the absence of a finding proves nothing
 //! * `remarks`: activities and advice, which are no problems; `examination`: `baton doctor`, which applies the rules to fresh facts
 
 mod balancer;
 pub mod connections;
+mod drift;
 mod examination;
 mod files;
 mod followers;
@@ -25,6 +26,7 @@ use baton_api::finding::Finding;
 use baton_api::fix::{Fix, Reader};
 use baton_api::health::{MeshHealth, NodeHealth};
 use baton_api::view::Status;
+pub use drift::held;
 pub use examination::{Examination, WordedFinding, examine};
 
 type Rule = fn(&Observations) -> Vec<Finding>;
@@ -44,7 +46,8 @@ const CERTAIN: [Rule; 10] = [
 ];
 
 /// Rules that may catch a server in the middle of a change. Their findings need a second look.
-const DOUBTFUL: [Rule; 6] = [
+const DOUBTFUL: [Rule; 7] = [
+    drift::check,
     connections::check,
     servers::clocks,
     servers::versions,

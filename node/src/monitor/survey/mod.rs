@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::EVENTS_DIRECTORY;
 use super::rules::Observations;
 use baton_api::finding::Finding;
+use baton_api::health::LocalSetup;
 use baton_api::health::MeshHealth;
 use baton_api::view::{SiteRecord, Status};
 pub(super) use rounds::run;
@@ -30,6 +31,8 @@ pub(super) struct Survey {
     pub(super) health: MeshHealth,
     sites: BTreeMap<String, SiteRecord>,
     followers: followers::Followers,
+    /// Setup of each server, which a person needs after its death.
+    local_setups: BTreeMap<String, LocalSetup>,
     tracker: Tracker<Finding>,
     /// Latest events. Each node adds those that it lacks to its own.
     news: Vec<Event>,
@@ -67,9 +70,25 @@ impl Survey {
         self.news.iter().filter(is_new).cloned().collect()
     }
 
+    /// Takes the setups from the self-checks. A silent server keeps its last one.
+    fn remember_setups(&mut self, members: &[String]) {
+        self.local_setups.extend(
+            self.health
+                .nodes
+                .iter()
+                .map(|server| (server.node.clone(), server.local_setup.clone())),
+        );
+        self.local_setups
+            .retain(|server, setup| members.contains(server) && *setup != LocalSetup::default());
+    }
+
     fn beside(&self, status: Status) -> Observations {
-        let status =
-            Status { sites: self.sites.clone(), lost_followers: self.followers.lost(), ..status };
+        let status = Status {
+            sites: self.sites.clone(),
+            lost_followers: self.followers.lost(),
+            local_setups: self.local_setups.clone(),
+            ..status
+        };
         Observations { status, health: self.health.clone() }
     }
 

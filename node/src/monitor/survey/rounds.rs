@@ -116,6 +116,12 @@ impl Rounds {
             survey.health = monitor.self_checks(&question).await;
             if leads {
                 survey.followers.renew(&monitor.node, &before, &survey.health).await;
+                let names = monitor.node.look(|this, _| {
+                    Vec::from_iter(
+                        this.fleet().members().values().map(|member| member.name.to_string()),
+                    )
+                });
+                names.await.into_iter().for_each(|names| survey.remember_setups(&names));
             }
         }
         self.visits.renew(&monitor.node, &before, &mut survey).await;

@@ -3,6 +3,7 @@
 pub(crate) mod builds;
 pub(crate) mod events;
 pub(crate) mod groups;
+pub(crate) mod lines;
 pub(crate) mod members;
 pub(crate) mod monitoring;
 pub(crate) mod plans;

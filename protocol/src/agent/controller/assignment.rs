@@ -7,6 +7,7 @@ use crate::fleet::canary::CanaryStage;
 use crate::fleet::group::Standing;
 use crate::fleet::permit::PermitPhase;
 use crate::fleet::settings::WantedSettings;
+use crate::fleet::settings::newcomers::Lack;
 use crate::fleet::switch::Standby;
 use crate::id::{PermitId, ReleaseId, RolloutId};
 use crate::slot::SideBySide;
@@ -75,7 +76,7 @@ pub struct Assignment {
 }
 
 /// Access of a node to the variables of a group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Access {
     /// The node has all keys, or there are no variables.
     #[default]
@@ -84,6 +85,8 @@ pub enum Access {
     Awaited,
     /// Nobody has admitted the node to the group.
     Denied,
+    /// The node has the keys, but it is new, and unlike the other servers.
+    Held(Lack),
 }
 
 /// Open permit, as its holder sees it.

@@ -44,9 +44,10 @@ impl ServiceController {
 
     /// Returns the status of a service that has never run, and cannot read the group's variables.
     pub(super) fn locked_condition(&self) -> Option<Condition> {
-        let reason = match self.assignment.access {
+        let reason = match &self.assignment.access {
             _ if self.journal.installed.is_some() => return None,
             Access::Open => return None,
+            Access::Held(lack) => lack.in_words(),
             Access::Awaited => {
                 "waiting for the secrets of the group, which another of its servers or the holder of the recovery key passes on".to_owned()
             }

@@ -46,6 +46,7 @@ use crate::fleet::health::log_of;
 use crate::fleet::permit::{Permit, PermitKind};
 use crate::fleet::policy::Strategy;
 use crate::fleet::rollout::{HoldReason, Rollout, RolloutPhase};
+use crate::fleet::settings::newcomers::Lack;
 use crate::id::{GroupName, NodeId, ReleaseId};
 use crate::level::Level;
 use crate::limits::REASON_BYTES_MAX;
@@ -276,7 +277,11 @@ impl<'a> RolloutEvaluation<'a> {
 
     fn newcomers(self) -> impl Iterator<Item = NodeId> + 'a {
         let new = self.group.members.iter().filter(|(_, it)| it.standing == Standing::New);
-        new.map(|(node, _)| *node).filter(move |node| !self.fleet.is_shut_out(self.name, *node))
+        new.map(|(node, _)| *node).filter(move |node| {
+            let may_start =
+                self.fleet.lack(self.group, *node).is_none_or(|lack| lack == Lack::Comparison);
+            may_start && !self.fleet.is_shut_out(self.name, *node)
+        })
     }
 
     /// Whether new members are still working on their first proof. One that has never reported is not waited for.

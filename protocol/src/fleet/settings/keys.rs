@@ -70,7 +70,7 @@ pub struct Vault<'a> {
 
 impl Vault<'_> {
     /// Returns the context of the value of a variable; `None` stands for a key.
-    fn context(self, variable: Option<&str>) -> Vec<u8> {
+    pub(super) fn context(self, variable: Option<&str>) -> Vec<u8> {
         codec::encode(&("baton variables v1", self.mesh, self.group, variable))
     }
 
@@ -85,7 +85,12 @@ impl Vault<'_> {
     }
 
     /// Returns a key from the copy for `holder`, which is the key of a server or the root key.
-    fn unlock(self, id: KeyId, copies: &KeyCopies, holder: &SecretKey) -> Option<SecretKey> {
+    pub(super) fn unlock(
+        self,
+        id: KeyId,
+        copies: &KeyCopies,
+        holder: &SecretKey,
+    ) -> Option<SecretKey> {
         let copy = match holder.public() == self.mesh.0 {
             true => &copies.recovery,
             false => copies.servers.get(&NodeId(holder.public()))?,
@@ -147,6 +152,7 @@ impl Settings {
 
     /// Forgets a server that has left the group.
     pub(in crate::fleet) fn forget(&mut self, node: NodeId) {
+        self.parity.remove(&node);
         if let Some(definition) = &mut self.definition {
             definition.servers.remove(&node);
         }
@@ -233,8 +239,13 @@ impl Fleet {
             return Vec::new();
         };
         let readers = self.readers(name);
+        let lines = self.groups.get(name).and_then(|group| group.settings.lines.as_ref());
+        let of_lines = lines.map(|lines| (lines.key, self.line_readers(name)));
         let missing = keys.iter().flat_map(|(id, copies)| {
-            readers
+            of_lines
+                .as_ref()
+                .filter(|(key, _)| key == id)
+                .map_or(&readers, |(_, readers)| readers)
                 .iter()
                 .filter(|node| !copies.servers.contains_key(node))
                 .map(|node| (*id, *node))

@@ -4,12 +4,15 @@
 //! * [`revision`]: `vars` and variables, which a rollout brings to the servers; `activation`: that rollout
 //! * [`keys`]: who can read the variables; [`edit`]: a person's change, before it is encrypted
 //! * `builds`: the variables of a build, and whether an earlier build had the same values
+//! * [`lines`]: a person's own lines for nginx and PHP; [`newcomers`]: whether a new server equals the others
 
 mod activation;
 mod builds;
 pub mod definition;
 pub mod edit;
 pub mod keys;
+pub mod lines;
+pub mod newcomers;
 pub mod revision;
 #[cfg(test)]
 mod tests;
@@ -19,17 +22,19 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::Field;
+use crate::codec::{Field, Variant};
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::signed_command::VerifiedCommand;
-use crate::id::{GroupName, KeyId, LogIndex, RevisionId};
+use crate::id::{GroupName, KeyId, LogIndex, NodeId, RevisionId};
 
 pub use activation::{SettingsStep, WantedSettings};
 pub use builds::{BuildComparison, BuildVariables};
 use definition::{Definition, DefinitionOrder};
 use edit::Reach;
 use keys::{KeyCopies, SharedKey};
+use lines::{LinesOrder, SealedLines};
+use newcomers::{Parity, ParityReport};
 use revision::{Change, Revision, Variable};
 
 impl RevisionId {
@@ -56,6 +61,12 @@ pub struct Settings {
     /// Revision that was in force before the present one, unless that one has undone it.
     #[serde(with = "Field::<5>")]
     pub before: Option<RevisionId>,
+    /// Own lines for nginx and PHP.
+    #[serde(with = "Field::<6>")]
+    pub lines: Option<Arc<SealedLines>>,
+    /// Comparison of each server with the group, from when it was new.
+    #[serde(with = "Field::<6>")]
+    parity: BTreeMap<NodeId, Parity>,
 }
 
 /// Command about the settings of a group.
@@ -67,6 +78,10 @@ pub enum SettingsCommand {
     Change(Change),
     /// Passes keys on to servers that have come later.
     Share(GroupName, Vec<SharedKey>),
+    /// Replaces the own lines.
+    Lines(#[serde(with = "Variant::<6>")] LinesOrder),
+    /// States whether a new server may start.
+    Parity(#[serde(with = "Variant::<6>")] ParityReport),
 }
 
 impl Settings {
@@ -112,7 +127,9 @@ impl Settings {
         self.revisions.retain(|id, _| kept.contains(id) || self.before == Some(*id));
         let of_revisions = || self.revisions.values().flat_map(|it| it.variables.values());
         let variables = || of_revisions().chain(self.build_only.values());
-        Arc::make_mut(&mut self.keys).retain(|key, _| variables().any(|it| it.key == *key));
+        let of_lines = self.lines.as_ref().map(|lines| lines.key);
+        Arc::make_mut(&mut self.keys)
+            .retain(|key, _| of_lines == Some(*key) || variables().any(|it| it.key == *key));
     }
 
     /// Returns the settings for a mesh with another root key, in which nobody could read the variables.
@@ -130,6 +147,9 @@ impl Settings {
             keys: Arc::default(),
             build_only: BTreeMap::new(),
             before: None,
+            // Nobody can read them there, so new servers wait until a person gives them again.
+            lines: self.lines.clone(),
+            parity: BTreeMap::new(),
         }
     }
 }
@@ -145,6 +165,8 @@ impl Fleet {
             SettingsCommand::Define(order) => self.define(order),
             SettingsCommand::Change(change) => self.change_settings(index, verified, change),
             SettingsCommand::Share(group, keys) => self.share_keys(group, keys),
+            SettingsCommand::Lines(order) => self.set_lines(order),
+            SettingsCommand::Parity(report) => self.set_parity(report),
         }
     }
 }

@@ -130,8 +130,14 @@ fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
 
     let users = Client::browse_at((lb1.address, 80).into(), "/wp-login.php", 4);
     deploy("v2");
-    assert!(typed(&lab, "baton server add dev@web3 --yes", 0).contains("is not shared with web3"));
-    lab["web3"].output(MOUNT);
+    let held = typed(&lab, "baton server add dev@web3 --yes", 4);
+    assert!(
+        held.contains("web3 gets no users") && held.contains("web/wp-content/uploads"),
+        "{held}"
+    );
+    lab["web3"]
+        .output(&format!("mkdir -p /var/lib/baton-groups/web/wp-content/uploads && {MOUNT}"));
+    assert!(!typed(&lab, "baton server add web3 --yes", 0).contains("not shared"));
     assert_eq!(answers(&lab, "1 2 3", "/version.php"), "v2 v2 v2");
     assert!(typed(&lab, "baton logs -n 500", 0).contains("seen in the log"));
     assert!(

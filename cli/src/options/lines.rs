@@ -1,0 +1,110 @@
+//! Option `--lines`: a directory with a person's own lines for nginx and PHP.
+
+use std::path::{Path, PathBuf};
+
+use baton_api::exit::Failed;
+use baton_files::saved;
+use baton_protocol::fleet::settings::keys::Secret;
+use baton_protocol::fleet::settings::lines::{LINE_FILES_MAX, LINES_BYTES_MAX, Lines};
+
+/// Option for the own lines.
+#[derive(Debug, Default, clap::Args)]
+pub struct LinesOption {
+    /// Directory with your own lines and the files beside them, or none: domain/*.conf for nginx in front of the group, site/*.conf for the
+    /// nginx of a site, and php.conf for PHP-FPM. They replace the earlier ones.
+    #[arg(long, value_name = "DIRECTORY")]
+    lines: Option<PathBuf>,
+}
+
+impl LinesOption {
+    pub fn is_given(&self) -> bool {
+        self.lines.is_some()
+    }
+
+    /// Reads the files; `None` without the option.
+    pub fn read(&self) -> Result<Option<Lines>, Failed> {
+        let read = |directory: &Path| {
+            let mut lines = Lines::default();
+            if directory.as_os_str().eq_ignore_ascii_case("none") {
+                return Ok(lines);
+            }
+            add(&mut lines, directory, "")?;
+            if lines.0.is_empty() {
+                return Err(format!(
+                    "{} has no files. To remove all lines: --lines none",
+                    directory.display()
+                ));
+            }
+            Ok(lines)
+        };
+        self.lines
+            .as_deref()
+            .map(read)
+            .transpose()
+            .map_err(|why| Failed::refused(format!("--lines: {why}")))
+    }
+}
+
+fn add(lines: &mut Lines, directory: &Path, prefix: &str) -> Result<(), String> {
+    let unreadable = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
+    for entry in directory.read_dir().map_err(|error| unreadable(directory, error))? {
+        let file = entry.map_err(|error| unreadable(directory, error))?.path();
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        let path = format!("{prefix}{name}");
+        if matches!(path.as_str(), "domain" | "site") {
+            add(lines, &file, &format!("{path}/"))?;
+        } else if !is_of_tools(&name) {
+            lines.0.insert(path.clone(), Secret::default());
+            lines.check()?;
+            if !file.is_file() {
+                return Err(format!(
+                    "{} is no plain file. A group has up to {LINE_FILES_MAX}, without further directories",
+                    file.display()
+                ));
+            }
+            let text = saved::read(&file, LINES_BYTES_MAX as u64)
+                .map_err(|error| unreadable(&file, error))?;
+            if text.contains(saved::is_foreign) {
+                return Err(format!("{} is no text in UTF-8", file.display()));
+            }
+            lines.0.insert(path, Secret(text.replace("\r\n", "\n")));
+        }
+    }
+    lines.check()
+}
+
+/// Whether an editor, a file manager or git has left a file.
+fn is_of_tools(name: &str) -> bool {
+    [".git", "._", ".#", ".DS_Store", "README", "Thumbs.db"]
+        .iter()
+        .any(|start| name.starts_with(start))
+        || ["~", ".swp"].iter().any(|end| name.ends_with(end))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(files: &[(&str, &str)]) -> Result<String, String> {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join("site")).unwrap();
+        files
+            .iter()
+            .for_each(|(path, text)| std::fs::write(directory.path().join(path), text).unwrap());
+        let option = LinesOption { lines: Some(directory.path().to_owned()) };
+        option.read().map(|lines| lines.unwrap().hash()).map_err(|failed| failed.message)
+    }
+
+    #[test]
+    fn files_as_people_save_them_are_the_clean_ones() {
+        let saved =
+            [("site/a.conf", "\u{feff}deny all;\r\n"), ("site/a.conf~", ""), (".DS_Store", "\0")];
+        assert_eq!(read(&saved).unwrap(), read(&[("site/a.conf", "deny all;\n")]).unwrap());
+    }
+
+    #[test]
+    fn a_file_without_a_place_and_an_empty_directory_are_refused() {
+        assert!(read(&[("a.conf", "")]).unwrap_err().contains("has no place"));
+        assert!(read(&[]).unwrap_err().contains("--lines none"));
+    }
+}

@@ -1,0 +1,194 @@
+//! Own lines of a group in a command that prepares servers: from the person, from the mesh, or from another server.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use baton_api::exit::Failed;
+use baton_api::health::LocalSetup;
+use baton_api::view::Status;
+use baton_protocol::fleet::settings::lines::{LinePart, Lines};
+use baton_protocol::id::GroupName;
+use baton_protocol::level::Level;
+use baton_provision::preparation::lines::shown;
+use baton_provision::preparation::{Blueprint, Role};
+
+use crate::options::shared::Shared;
+use crate::provision::preparation::{self, Agreement};
+use crate::ssh::mesh::{Mesh, Step};
+use crate::terminal::output::{is_accepted, printable, tell_line};
+
+/// Servers that are asked for the lines, if the first one cannot read them.
+const ASKED_MAX: usize = 3;
+
+/// Group whose lines a command needs.
+#[derive(Clone, Copy)]
+pub struct LineSource<'a> {
+    pub shared: &'a Shared,
+    pub mesh: &'a Mesh,
+    pub status: &'a Status,
+    pub group: &'a GroupName,
+}
+
+impl LineSource<'_> {
+    /// Refuses a person's lines before any server is changed, if the mesh would not store them or no server would read them.
+    pub async fn check(self, blueprint: &Blueprint, lines: &Lines) -> Result<(), Failed> {
+        if self.status.level.as_ref().is_none_or(|level| Level(level.mesh) < Level::SIXTH) {
+            return Err(Failed::refused(
+                "--lines needs level 6. Once all servers have this version of baton: baton level raise",
+            ));
+        }
+        let read = blueprint.line_parts(Role { serves: true, has_domains: true, builds: false });
+        if let Some(part) = lines.parts().difference(&read).next() {
+            return Err(Failed::refused(format!(
+                "--lines: no server of {} would read {}",
+                self.group,
+                match part {
+                    LinePart::Domain => "domain/, which is for a group with --domain or --behind",
+                    LinePart::Site => "site/, which is for --kind static or php",
+                    LinePart::Php => "php.conf, which is for --kind php",
+                }
+            )));
+        }
+        for (part, directory) in [(LinePart::Domain, "domain"), (LinePart::Site, "site")] {
+            let files = lines.only(&[part].into()).0;
+            let is_read = |path: &String| {
+                path.ends_with(".conf") || (part == LinePart::Domain && path.ends_with(".location"))
+            };
+            let is_named = |path: &String| {
+                files.values().any(|text| {
+                    text.0.contains(&format!(
+                        "baton-{directory}/{}{}",
+                        self.group,
+                        &path[directory.len()..]
+                    ))
+                })
+            };
+            for path in files.keys().filter(|path| !is_read(path) && !is_named(path)) {
+                tell_line(&format!(
+                    "warning: nginx reads only *.conf, and no line names {path} as /etc/nginx/baton-{directory}/{}{}",
+                    self.group,
+                    &path[directory.len()..]
+                ));
+            }
+        }
+        self.mesh
+            .take(Step::StoreLines {
+                group: self.group.clone(),
+                lines: Lines::default(),
+                dry_run: true,
+            })
+            .await
+    }
+
+    /// Returns the lines that the mesh has, if there are any.
+    pub async fn stored(self) -> Result<Option<Lines>, Failed> {
+        let Self { shared, mesh, status, group } = self;
+        let Some(view) = status.group(group).filter(|view| !view.settings.lines.is_empty()) else {
+            return Ok(None);
+        };
+        let mut found: Option<Lines> = mesh.take(Step::StoredLines(group.clone())).await?;
+        for name in view
+            .settings
+            .servers
+            .union(&view.settings.balancers)
+            .filter(|name| !is_silent(status, name))
+            .take(ASKED_MAX)
+        {
+            if found.is_none()
+                && let Ok(server) = preparation::enter(shared, name).await
+            {
+                found = server.take(Step::StoredLines(group.clone())).await?;
+            }
+        }
+        let lines = found.ok_or_else(|| unreadable(group))?;
+        lines.check().map(|()| Some(lines)).map_err(Failed::refused)
+    }
+
+    /// Returns the lines for new servers that read these `parts`. Those that stand only on other servers are offered, or named in a warning.
+    pub async fn for_newcomers(
+        self,
+        parts: &BTreeSet<LinePart>,
+        agreement: &Agreement,
+    ) -> Result<Option<Lines>, Failed> {
+        if parts.is_empty() {
+            return Ok(None);
+        }
+        let (group, mut lines) = (self.group, self.stored().await?);
+        let mut named = BTreeSet::new();
+        for (server, mut setup) in local_setups(self.mesh, self.status).await {
+            let mut paths = setup.lines.remove(group).unwrap_or_default();
+            paths.retain(|path| {
+                LinePart::of(path).is_some_and(|(part, _)| parts.contains(&part))
+                    && named.insert(path.clone())
+            });
+            paths.retain(|path| lines.as_ref().is_none_or(|lines| !lines.0.contains_key(path)));
+            if paths.is_empty() {
+                continue;
+            }
+            let may_offer = agreement.can_ask() && !is_silent(self.status, &server);
+            let taken = if may_offer {
+                self.offer(&server, &paths, lines.clone().unwrap_or_default()).await
+            } else {
+                Ok(None)
+            };
+            match taken.inspect_err(|failed| tell_line(&format!("warning: {}", failed.message))) {
+                Ok(Some(all)) => lines = Some(all),
+                _ => {
+                    let places =
+                        paths.iter().filter_map(|path| baton_host::line_files::place(group, path));
+                    tell_line(&format!(
+                        "warning: a new server does not get these lines of {server}, so a path that they close is open there: {}. To give lines to all servers: baton group set {group} --lines DIRECTORY",
+                        baton_api::text::named(&Vec::from_iter(places))
+                    ));
+                }
+            }
+        }
+        Ok(lines)
+    }
+
+    /// Adds files of a server to the group's lines, if the person agrees after seeing them.
+    async fn offer(
+        self,
+        server: &str,
+        paths: &[String],
+        mut lines: Lines,
+    ) -> Result<Option<Lines>, Failed> {
+        let mut theirs: Lines = preparation::enter(self.shared, server)
+            .await?
+            .take(Step::LinesHere(self.group.clone()))
+            .await?;
+        theirs.0.retain(|path, _| paths.contains(path));
+        lines.0.extend(theirs.0.clone());
+        lines.check().map_err(Failed::refused)?;
+        theirs.0.iter().for_each(|(path, text)| {
+            tell_line(&printable(&format!("{server} has {path}{}", shown(path, &text.0))))
+        });
+        if !is_accepted(&format!(
+            "Make these the lines of {}, which each new server gets?",
+            self.group
+        )) {
+            return Ok(None);
+        }
+        store(self.mesh, self.group, lines.clone()).await.map(|()| Some(lines))
+    }
+}
+
+fn unreadable(group: &GroupName) -> Failed {
+    Failed::refused(format!(
+        "{group} has lines of your own for nginx or PHP, which cannot be read from here. Give them again: baton group set {group} --lines DIRECTORY"
+    ))
+}
+
+pub async fn store(mesh: &Mesh, group: &GroupName, lines: Lines) -> Result<(), Failed> {
+    mesh.take(Step::StoreLines { group: group.clone(), lines, dry_run: false }).await
+}
+
+pub fn is_silent(status: &Status, server: &str) -> bool {
+    status.silent.iter().flatten().any(|silent| silent == server)
+}
+
+/// Returns the present setup of each server that answers, and the last known one of the others.
+pub async fn local_setups(mesh: &Mesh, status: &Status) -> BTreeMap<String, LocalSetup> {
+    // An older baton knows none.
+    let fresh: BTreeMap<_, _> = mesh.take(Step::LocalSetups).await.unwrap_or_default();
+    status.local_setups.clone().into_iter().chain(fresh).collect()
+}

@@ -1,0 +1,25 @@
+//! Everything that the builds of a group leave on a server.
+
+use std::path::{Path, PathBuf};
+
+use baton_files::engine::Engine;
+use baton_files::paths::INSTALLED;
+use baton_protocol::id::GroupName;
+
+use super::layers::Layers;
+use super::{command, taint};
+
+/// Returns the files and directories.
+pub fn places(group: &GroupName) -> Vec<PathBuf> {
+    let named =
+        [INSTALLED, taint::DIRECTORY].map(|directory| Path::new(directory).join(group.as_str()));
+    [command::home_of(group)].into_iter().chain(Layers::places(group)).chain(named).collect()
+}
+
+/// Removes the layers from an engine. Their list is among the [`places`].
+///
+/// # Errors
+/// The engine refuses.
+pub async fn remove_layers(engine: Engine, group: &GroupName) -> Result<(), String> {
+    Layers::remove_all(engine, group).await
+}

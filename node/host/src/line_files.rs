@@ -1,0 +1,97 @@
+//! Files with a person's own lines for nginx and PHP, as this server has them.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use baton_protocol::fleet::settings::keys::Secret;
+use baton_protocol::fleet::settings::lines::{LINE_FILES_MAX, LINES_BYTES_MAX, LinePart, Lines};
+use baton_protocol::id::GroupName;
+
+use crate::site;
+
+/// File with one directive, which baton puts among the own lines of a new site. A person may change or delete it.
+#[derive(Clone, Copy)]
+pub struct Preset {
+    /// Path among the lines.
+    pub path: &'static str,
+    /// Directive that it sets.
+    pub directive: &'static str,
+    /// Whole text.
+    pub text: &'static str,
+}
+
+/// Limit for uploads on a balancer.
+pub const DOMAIN_UPLOADS: Preset = Preset {
+    path: "domain/uploads.conf",
+    directive: "client_max_body_size",
+    text: "# Files *.conf in this directory are for the block server, and *.location for its location.\nclient_max_body_size 100m;\n",
+};
+
+/// Limit for uploads of a PHP site.
+pub const SITE_UPLOADS: Preset =
+    Preset { path: "site/uploads.conf", text: "client_max_body_size 100m;\n", ..DOMAIN_UPLOADS };
+
+/// Connections of an outer balancer.
+pub const CONNECTIONS: Preset = Preset {
+    path: "domain/connections.conf",
+    directive: "keepalive_timeout",
+    text: "# A reload of nginx closes idle connections, and a request that the outer balancer sends just then fails. So none stays open.\nkeepalive_timeout 0;\n",
+};
+
+/// All presets.
+pub const PRESETS: [Preset; 3] = [DOMAIN_UPLOADS, SITE_UPLOADS, CONNECTIONS];
+
+/// Returns the directory of the lines for nginx in front of a group.
+pub fn domain_directory(group: &GroupName) -> PathBuf {
+    format!("/etc/nginx/baton-domain/{group}").into()
+}
+
+/// Returns the file with the lines for the group's PHP-FPM.
+pub fn php_file(group: &GroupName) -> PathBuf {
+    format!("/etc/php/baton-{group}+own.conf").into()
+}
+
+/// Returns the place of a file such as `site/deny.conf`.
+pub fn place(group: &GroupName, path: &str) -> Option<PathBuf> {
+    Some(match LinePart::of(path)? {
+        (LinePart::Domain, name) => domain_directory(group).join(name),
+        (LinePart::Site, name) => site::own_lines(group).join(name),
+        (LinePart::Php, _) => php_file(group),
+    })
+}
+
+/// Returns the text at a place. Of one that is too long for lines, this is a beginning that is too long as well. Blocks.
+pub fn text_at(place: &Path) -> Option<String> {
+    let (file, mut bytes) = (place.is_file().then(|| File::open(place))?.ok()?, Vec::new());
+    file.take(LINES_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Returns the places at which this server has something else than these lines. Blocks.
+pub fn differing(group: &GroupName, lines: &Lines) -> Vec<PathBuf> {
+    let differs = |(path, text): (&String, &Secret)| {
+        place(group, path).filter(|place| text_at(place).as_ref() != Some(&text.0))
+    };
+    lines.0.iter().filter_map(differs).collect()
+}
+
+/// Returns the lines of this server, without unchanged presets. Blocks.
+pub fn here(group: &GroupName) -> Lines {
+    let mut paths = vec!["php.conf".to_owned()];
+    for (part, directory) in [("domain", domain_directory(group)), ("site", site::own_lines(group))]
+    {
+        let entries =
+            fs::read_dir(directory).into_iter().flatten().flatten().take(2 * LINE_FILES_MAX);
+        paths
+            .extend(entries.map(|entry| format!("{part}/{}", entry.file_name().to_string_lossy())));
+    }
+    let own = paths.into_iter().filter_map(|path| {
+        let text = text_at(&place(group, &path)?)?;
+        PRESETS
+            .iter()
+            .all(|preset| preset.path != path || preset.text != text)
+            .then_some((path, Secret(text)))
+    });
+    Lines(own.collect())
+}

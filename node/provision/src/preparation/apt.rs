@@ -1,0 +1,156 @@
+//! Installation of packages, on a server whose apt may be busy, without lists, or interrupted.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use baton_files::access::Access;
+use baton_protocol::text::shorten;
+
+use super::change::output;
+use super::unfinished::{WAITS_AT_MOST, at, progress};
+
+/// Output of the last run of apt or dpkg. A pipe would end them with the connection.
+const LOG: &str = "/var/log/baton-apt.log";
+
+const SHOWN_EVERY: Duration = Duration::from_secs(5);
+const RETRY_EVERY: Duration = Duration::from_secs(2);
+
+/// Lines of the log that an error quotes, and the bytes of each.
+const QUOTED_LINES: usize = 6;
+const LINE_BYTES_MAX: usize = 200;
+
+/// Words of apt and dpkg for a lock that another program has. apt can wait for that of dpkg, but not for that of its lists.
+const BUSY: [&str; 2] = ["Could not get lock", "locked by another process"];
+
+/// Nobody could answer dpkg's question about a configuration file that a person has changed. The file stays.
+const APT: [&str; 5] = [
+    "apt-get",
+    "-qy",
+    "-oDPkg::Use-Pty=0",
+    "-oDPkg::Options::=--force-confdef",
+    "-oDPkg::Options::=--force-confold",
+];
+
+/// Installs and configures packages. Each program inherits the `lock`, and so has it for as long as it lives.
+pub(super) fn install(packages: &BTreeSet<String>, lock: &File) -> Result<(), String> {
+    let apt = |words: &[&str]| patiently(&[&APT, words].concat(), lock);
+    // One broken source of packages fails the update, and may not matter.
+    let updated = apt(&["update"]);
+    let explain =
+        |why: String| updated.clone().err().map_or(why.clone(), |first| format!("{first}\n{why}"));
+    if is_interrupted() {
+        // This fails for a package whose dependencies were not unpacked yet, which apt then fetches.
+        let _ =
+            patiently(&["dpkg", "--force-confdef", "--force-confold", "--configure", "-a"], lock);
+        apt(&["install", "--fix-broken", "--no-remove"]).map_err(explain)?;
+    }
+    let mut words = Vec::from_iter(
+        ["install", "--no-remove"].into_iter().chain(packages.iter().map(String::as_str)),
+    );
+    // The engines only recommend their client, their network and AppArmor, and images of providers turn recommendations off.
+    words.extend(
+        (packages.contains("docker.io") || packages.contains("podman"))
+            .then_some("--install-recommends"),
+    );
+    // Debian 12 has no such package, because its Docker has BuildKit itself.
+    words.extend(
+        Some("docker-buildx").filter(|plugin| packages.contains("docker.io") && is_offered(plugin)),
+    );
+    apt(&words).map_err(explain)?;
+    match packages.iter().find(|package| !is_configured(package)) {
+        Some(package) => Err(format!("the package {package} is not configured: see {LOG}")),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn is_configured(package: &str) -> bool {
+    output(&["dpkg-query", "--show", "--showformat=${db:Status-Status}", "--", package])
+        .is_ok_and(|status| status == "installed")
+}
+
+fn is_offered(package: &str) -> bool {
+    output(&["apt-cache", "show", package]).is_ok_and(|record| !record.trim().is_empty())
+}
+
+pub(super) fn is_interrupted() -> bool {
+    fs::read_dir("/var/lib/dpkg/updates").is_ok_and(|mut journal| journal.next().is_some())
+        || !output(&["dpkg", "--audit"]).is_ok_and(|faults| faults.is_empty())
+}
+
+/// Repeats a program while another one has a lock that it needs.
+fn patiently(words: &[&str], lock: &File) -> Result<(), String> {
+    let (began, mut told) = (Instant::now(), None);
+    while !run(words, lock).map_err(at(Path::new(words[0])))? {
+        let lines = last_lines();
+        let busy = lines.iter().find(|line| BUSY.iter().any(|words| line.contains(words)));
+        let Some(busy) = busy.filter(|_| began.elapsed() < WAITS_AT_MOST) else {
+            let command =
+                Vec::from_iter(words.iter().copied().filter(|word| !word.starts_with('-')))
+                    .join(" ");
+            let has_no_source = lines.iter().any(|line| {
+                line.contains("Unable to locate") || line.contains("no installation candidate")
+            });
+            let cure = if has_no_source {
+                "\nCheck the sources of apt. Ubuntu needs its component universe"
+            } else {
+                ""
+            };
+            return Err(format!(
+                "{command} has failed (see {LOG}):\n  {}{cure}",
+                lines.join("\n  ")
+            ));
+        };
+        if told.replace(busy.clone()).as_ref() != Some(busy) {
+            progress(&format!("waits for apt: {}", busy.trim_start_matches("E: ")));
+        }
+        std::thread::sleep(RETRY_EVERY);
+    }
+    Ok(())
+}
+
+/// Runs a program, shows how far it is, and returns whether it has succeeded.
+fn run(words: &[&str], lock: &File) -> std::io::Result<bool> {
+    let log = Access::Private.file(LOG)?;
+    let mut command = Command::new(words[0]);
+    // needrestart would restart other services, outside of any permit.
+    command.envs([
+        ("DEBIAN_FRONTEND", "noninteractive"),
+        ("NEEDRESTART_SUSPEND", "1"),
+        ("UCF_FORCE_CONFFOLD", "1"),
+        ("LC_ALL", "C"),
+    ]);
+    // In a process group of its own, dpkg is not cut off by Ctrl-C.
+    command
+        .args(&words[1..])
+        .process_group(0)
+        .stdin(lock.try_clone()?)
+        .stdout(log.try_clone()?)
+        .stderr(log);
+    let (mut running, mut shown_at, mut shown) = (command.spawn()?, Instant::now(), None);
+    loop {
+        if let Some(status) = running.try_wait()? {
+            return Ok(status.success());
+        }
+        if shown_at.elapsed() >= SHOWN_EVERY {
+            let last = last_lines().pop();
+            last.iter()
+                .filter(|_| last != shown)
+                .for_each(|line| progress(&format!("apt: {line}")));
+            (shown_at, shown) = (Instant::now(), last);
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+fn last_lines() -> Vec<String> {
+    let log = String::from_utf8_lossy(&fs::read(LOG).unwrap_or_default()).into_owned();
+    let lines = log.rsplit(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty());
+    let mut last =
+        Vec::from_iter(lines.take(QUOTED_LINES).map(|line| shorten(line, LINE_BYTES_MAX)));
+    last.reverse();
+    last
+}

@@ -1,0 +1,275 @@
+//! Change that gives a server the own lines of its group: all files at once, and only if nginx and PHP-FPM take them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use baton_files::access::Access;
+use baton_files::file::replace_private;
+use baton_host::line_files::{self, PRESETS, Preset, place, text_at};
+use baton_host::site;
+use baton_protocol::fleet::settings::lines::{LinePart, Lines};
+use baton_protocol::id::GroupName;
+use serde::{Deserialize, Serialize};
+
+use super::change::{NewFile, Rights, indented, output};
+use super::unfinished::{self, at, delete};
+
+/// Directory with the files that a person had changed on this server before baton replaced them.
+pub(super) const BACKUPS: &str = "/var/backups/baton";
+
+/// Lines that one server is to have.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WantedLines {
+    /// Hash of all lines of the group.
+    pub hash: String,
+    /// Parts that this server reads. Files of other parts stay.
+    pub parts: BTreeSet<LinePart>,
+    /// Files of these parts.
+    pub files: Lines,
+}
+
+/// Record of what baton has done among the own lines of a group.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Written {
+    /// Paths, each with the hashes of the texts that baton may have put there.
+    files: BTreeMap<String, BTreeSet<String>>,
+    /// Presets that have given way to a person's lines, and come back when those go.
+    displaced: BTreeSet<String>,
+}
+
+impl Written {
+    pub(super) fn path(group: &GroupName) -> PathBuf {
+        unfinished::record(group, "lines")
+    }
+
+    pub(super) fn load(group: &GroupName) -> Result<Self, String> {
+        unfinished::load(&Self::path(group)).map(Option::unwrap_or_default)
+    }
+
+    /// Whether a text is from baton, so that nothing is lost with it.
+    pub(super) fn has(&self, path: &str, text: &str) -> bool {
+        is_preset(path, text)
+            || self.files.get(path).is_some_and(|hashes| hashes.contains(&hash(text)))
+    }
+}
+
+fn is_preset(path: &str, text: &str) -> bool {
+    PRESETS.iter().any(|preset| preset.path == path && preset.text == text)
+}
+
+fn hash(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_string()
+}
+
+/// Change of one file.
+struct Edit {
+    path: String,
+    place: PathBuf,
+    before: Option<String>,
+    after: Option<String>,
+}
+
+pub(super) struct LinesChange {
+    pub(super) group: GroupName,
+    pub(super) wanted: WantedLines,
+    /// User of the group's PHP-FPM.
+    pub(super) php_user: String,
+}
+
+impl LinesChange {
+    fn edits(&self, written: &Written) -> Vec<Edit> {
+        let WantedLines { files, parts, .. } = &self.wanted;
+        let paths = files
+            .0
+            .keys()
+            .chain(written.files.keys())
+            .map(String::as_str)
+            .chain(PRESETS.map(|preset| preset.path));
+        let edits = BTreeSet::from_iter(paths).into_iter().filter_map(|path| {
+            let place = place(&self.group, path)
+                .filter(|_| LinePart::of(path).is_some_and(|(part, _)| parts.contains(&part)))?;
+            let before = text_at(&place);
+            let preset =
+                PRESETS.iter().find(|preset| preset.path == path && !is_overridden(preset, files));
+            let after = match (files.0.get(path), &before) {
+                (Some(text), _) => Some(text.0.clone()),
+                (None, Some(own))
+                    if !written.has(path, own) || (preset.is_some() && is_preset(path, own)) =>
+                {
+                    return None;
+                }
+                (None, _) => preset
+                    .filter(|_| written.displaced.contains(path))
+                    .map(|preset| preset.text.to_owned()),
+            };
+            (before != after).then(|| Edit { path: path.to_owned(), place, before, after })
+        });
+        edits.collect()
+    }
+
+    fn pool_edit(&self) -> Option<Edit> {
+        let place = Some(site::pool_file(&self.group))
+            .filter(|_| self.wanted.parts.contains(&LinePart::Php))?;
+        let before = std::fs::read_to_string(&place).ok()?;
+        let after =
+            pool_with_include(&self.group, &before, self.wanted.files.0.contains_key("php.conf"));
+        (before != after).then(|| Edit {
+            path: String::new(),
+            place,
+            before: Some(before),
+            after: Some(after),
+        })
+    }
+
+    /// Returns the words for each difference, and whether one of them is about a person's file.
+    pub(super) fn differences(&self) -> Result<(Vec<String>, bool), String> {
+        let written = Written::load(&self.group)?;
+        let edits = self.edits(&written);
+        let words = edits.iter().map(|Edit { path, place, before, after }| {
+            let is_own = before.as_ref().is_some_and(|text| !written.has(path, text));
+            let backup = if is_own {
+                format!(", and keep the present one in {BACKUPS}/{}", self.group)
+            } else {
+                String::new()
+            };
+            match after {
+                Some(text) => format!("write {}{backup}{}", place.display(), shown(path, text)),
+                None => format!("delete {}", place.display()),
+            }
+        });
+        let pool = self
+            .pool_edit()
+            .map(|edit| format!("update the lines `include` in {}", edit.place.display()));
+        Ok((words.chain(pool).collect(), !edits.is_empty()))
+    }
+
+    /// Whether PHP needs a restart for this change.
+    pub(super) fn changes_php(&self) -> bool {
+        self.wanted.parts.contains(&LinePart::Php)
+            && site::php_socket(&self.group).exists()
+            && text_at(&line_files::php_file(&self.group)).as_ref()
+                != self.wanted.files.0.get("php.conf").map(|text| &text.0)
+    }
+
+    pub(super) fn make(&self) -> Result<(), String> {
+        let (record, mut written) = (Written::path(&self.group), Written::load(&self.group)?);
+        let mut edits = self.edits(&written);
+        for Edit { path, place, before, after } in &edits {
+            match before {
+                Some(text) if is_preset(path, text) => _ = written.displaced.insert(path.clone()),
+                Some(text) if !written.has(path, text) => self.back_up(place, text)?,
+                _ => {}
+            }
+            let present = before.iter().filter(|text| written.has(path, text));
+            let hashes = present.chain(after).map(|text| hash(text)).collect();
+            written.files.insert(path.clone(), hashes);
+        }
+        // A file that was here before the group had it goes with the group's lines, too.
+        for (path, text) in &self.wanted.files.0 {
+            written.files.entry(path.clone()).or_default().insert(hash(&text.0));
+        }
+        unfinished::store(&record, &written)?;
+        edits.extend(self.pool_edit());
+        // The daemon may reload nginx at any time, so a file that closes a path goes only after its successor is there.
+        edits.sort_by_key(|edit| (edit.after.is_none(), is_configuration(&edit.path)));
+        let made = edits
+            .iter()
+            .try_for_each(|edit| self.put(edit, edit.after.as_deref()))
+            .and_then(|()| self.test());
+        made.or_else(|why| {
+            edits.iter().rev().try_for_each(|edit| self.put(edit, edit.before.as_deref()))?;
+            Err(format!("the lines are not kept: {why}"))
+        })
+    }
+
+    fn back_up(&self, place: &Path, text: &str) -> Result<(), String> {
+        let directory = Path::new(BACKUPS).join(self.group.as_str());
+        let copy = directory.join(format!(
+            "{}.{:.8}",
+            place.file_name().unwrap_or_default().display(),
+            hash(text)
+        ));
+        let made = Access::Private.directory(&directory).and_then(|()| replace_private(&copy, ""));
+        made.and_then(|()| std::fs::copy(place, &copy)).map(drop).map_err(at(&copy))
+    }
+
+    fn put(&self, Edit { path, place, .. }: &Edit, text: Option<&str>) -> Result<(), String> {
+        let Some(text) = text else { return delete(place) };
+        let reader = match LinePart::of(path) {
+            None => return baton_files::file::replace(place, text).map_err(at(place)),
+            Some((LinePart::Php, _)) => self.php_user.as_str(),
+            Some(_) => site::web_user(),
+        };
+        let rights = Rights {
+            group: output(&["id", "-gn", "--", reader])?.trim().to_owned(),
+            mode: 0o640,
+            ..Rights::public()
+        };
+        NewFile { path: place.clone(), text: text.to_owned(), rights, is_secret: true }
+            .replace()
+            .map_err(at(place))
+    }
+
+    fn test(&self) -> Result<(), String> {
+        let began = Instant::now();
+        while let Err(why) = output(&["nginx", "-t", "-q"]) {
+            // The daemon takes a default out of its files once it sees a person's line for that.
+            if !why.contains("is duplicate") || began.elapsed() > super::SETTLES_WITHIN {
+                return Err(why);
+            }
+            std::thread::sleep(Duration::from_millis(250));
+        }
+        let Some(program) =
+            site::php_fpm().filter(|_| self.wanted.files.0.contains_key("php.conf"))
+        else {
+            return Ok(());
+        };
+        let pool = site::pool_file(&self.group);
+        output(&[
+            &*program.to_string_lossy(),
+            "--test",
+            "--force-stderr",
+            "--allow-to-run-as-root",
+            "--fpm-config",
+            &pool.to_string_lossy(),
+        ])
+        .map(drop)
+    }
+}
+
+fn is_configuration(path: &str) -> bool {
+    Path::new(path).extension().is_some_and(|ending| ending == "conf" || ending == "location")
+}
+
+/// Returns what a person sees of a file. One that can have no directive may hold passwords.
+pub fn shown(path: &str, text: &str) -> String {
+    if is_configuration(path) || text.contains(';') || text.contains("_block") {
+        format!(":{}", indented(text))
+    } else {
+        format!(" ({} bytes, which may be secret)", text.len())
+    }
+}
+
+/// Whether nginx would find the directive of a preset twice in one block.
+fn is_overridden(preset: &Preset, files: &Lines) -> bool {
+    let part = |path| LinePart::of(path).map(|(part, _)| part);
+    let mut beside = files
+        .0
+        .iter()
+        .filter(|(path, _)| part(path) == part(preset.path) && path.ends_with(".conf"));
+    beside.any(|(_, text)| baton_host::nginx::own_lines::sets(&text.0, preset.directive))
+}
+
+/// Of two `php_value` for one setting the first holds, and of other lines the last. So the pool includes a person's file at both ends.
+pub(super) fn pool_with_include(group: &GroupName, pool: &str, includes: bool) -> String {
+    let line = format!("include = \"{}\"\n", line_files::php_file(group).display());
+    match (includes, pool.contains(&line)) {
+        (true, false) => format!(
+            "{}\n{line}",
+            pool.replacen("[site]\n", &format!("[site]\n{line}"), 1).trim_end()
+        ),
+        (true, true) => pool.to_owned(),
+        (false, _) => pool.replace(&line, ""),
+    }
+}

@@ -1,0 +1,122 @@
+//! State that a server must have, from the definition of a group and the server's role in it.
+
+use std::collections::BTreeSet;
+
+use baton_api::settings::SettingsView;
+use baton_balancer::domains::certificate::Bundle;
+use baton_protocol::fleet::settings::definition::GroupKind;
+use baton_protocol::fleet::settings::lines::{LinePart, Lines};
+use baton_protocol::id::GroupName;
+use serde::{Deserialize, Serialize};
+
+use super::behind::Outer;
+use super::front::Front;
+use super::lines::WantedLines;
+use super::model::Model;
+
+/// Group as it is to be.
+#[derive(Clone, Debug, Default)]
+pub struct Blueprint {
+    /// Definition, with the changes of the command.
+    pub settings: SettingsView,
+    /// Own lines for nginx and PHP; `None` leaves those of each server alone.
+    pub lines: Option<Lines>,
+    /// New certificate of a person's own.
+    pub certificate: Option<Bundle>,
+    /// Server to imitate.
+    pub like: Option<Model>,
+    /// Groups of the mesh, if they are known.
+    pub groups: Option<BTreeSet<GroupName>>,
+}
+
+/// Work of a server for a group.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Role {
+    /// It runs the service.
+    pub serves: bool,
+    /// It has the site for the domains.
+    pub has_domains: bool,
+    /// It builds the releases.
+    pub builds: bool,
+}
+
+/// State that a server is to get.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Request {
+    /// Group that the server is to run.
+    pub group: GroupName,
+    /// Port that the mesh has for the group.
+    pub port: Option<u16>,
+    /// Kind of the group.
+    pub kind: Option<GroupKind>,
+    /// Server to imitate.
+    pub like: Option<Model>,
+    /// Whether the server only builds the group's releases, and runs none.
+    #[serde(default)]
+    pub only_builds: bool,
+    /// Site that the server is to have as a balancer of the group.
+    #[serde(default)]
+    pub front: Option<Front>,
+    /// Site that the server is to have for an outer balancer.
+    #[serde(default)]
+    pub outer: Option<Outer>,
+    /// Own lines for this server.
+    #[serde(default)]
+    pub lines: Option<WantedLines>,
+}
+
+impl Blueprint {
+    /// Returns the parts of own lines that a server in this role reads.
+    pub fn line_parts(&self, role: Role) -> BTreeSet<LinePart> {
+        let SettingsView { kind, behind, domains, .. } = &self.settings;
+        let is_front =
+            (role.has_domains && !domains.names.is_empty()) || (role.serves && behind.is_some());
+        let mut parts =
+            LinePart::for_role(role.serves && kind.is_some_and(GroupKind::is_site), is_front);
+        parts.retain(|part| *part != LinePart::Php || *kind == Some(GroupKind::Php));
+        parts
+    }
+
+    /// Returns what a server in this role must have.
+    pub fn request(&self, group: &GroupName, role: Role) -> Request {
+        let (Self { settings, groups, .. }, parts) = (self, self.line_parts(role));
+        let front = || Front {
+            domains: settings.domains.clone(),
+            certificate: self.certificate.clone(),
+            groups: groups.clone(),
+        };
+        let outer = || Outer { behind: settings.behind.clone(), groups: groups.clone() };
+        let lines = self.lines.as_ref().filter(|_| !parts.is_empty());
+        Request {
+            group: group.clone(),
+            port: settings.port,
+            kind: settings.kind.filter(|_| role.serves || role.builds),
+            like: self.like.clone().filter(|_| role.serves),
+            only_builds: role.builds && !role.serves,
+            front: role.has_domains.then(front),
+            outer: (role.serves && settings.behind.is_some()).then(outer),
+            lines: lines.map(|all| WantedLines {
+                hash: all.hash(),
+                files: all.only(&parts),
+                parts,
+            }),
+        }
+    }
+}
+
+impl Request {
+    /// Returns whether a server needs more than baton itself.
+    pub fn asks_for_anything(&self) -> bool {
+        self.kind.is_some() || self.like.is_some() || self.front.is_some() || self.outer.is_some()
+    }
+
+    /// Returns the ports that other machines must reach.
+    pub(super) fn open_ports(&self) -> Vec<u16> {
+        let outer =
+            self.outer.as_ref().and_then(|outer| outer.behind.as_ref()).map(|behind| behind.port);
+        let own =
+            self.port.filter(|_| !self.only_builds && (self.kind.is_some() || self.like.is_some()));
+        let has_domains = self.front.as_ref().is_some_and(|front| !front.domains.names.is_empty());
+        [80, 443].into_iter().filter(|_| has_domains).chain(outer.or(own)).collect()
+    }
+}

@@ -1,0 +1,116 @@
+//! Setup of this server beside the mesh's: what its groups need and it lacks, and what only its disk has.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use baton_api::health::LocalSetup;
+use baton_balancer::program;
+use baton_host::config::Config;
+use baton_host::{follower_state, line_files, site};
+use baton_protocol::fleet::settings::definition::GroupKind;
+use baton_protocol::fleet::settings::lines::{LinePart, Lines};
+use baton_protocol::id::GroupName;
+use baton_protocol::node::Node;
+
+/// Facts of the log that the comparison needs.
+pub(super) struct Setup {
+    groups: BTreeMap<GroupName, Wanted>,
+    removed: BTreeSet<GroupName>,
+}
+
+struct Wanted {
+    /// Kind for which this server was prepared.
+    kind: Option<GroupKind>,
+    needs_certbot: bool,
+    /// Lines of the group, if this server can read them.
+    lines: Option<Lines>,
+    parts: BTreeSet<LinePart>,
+}
+
+impl Setup {
+    pub(super) fn new(node: &Node, config: &Config) -> Self {
+        let (fleet, own) = (node.fleet(), node.id());
+        let concerned = fleet
+            .groups()
+            .iter()
+            .filter(|(_, group)| group.members.contains_key(&own) || group.names_balancer(own));
+        let groups = concerned.map(|(name, group)| {
+            let definition = group.settings.definition.as_ref();
+            let domains = definition
+                .and_then(|definition| definition.domains.as_ref())
+                .filter(|_| group.names_balancer(own));
+            let local = config.groups.get(name).and_then(baton_service::effect::kind_of);
+            let wanted = Wanted {
+                kind: definition
+                    .and_then(|definition| definition.layout.kind)
+                    .filter(|kind| local == Some(*kind)),
+                needs_certbot: domains.is_some_and(|domains| {
+                    !domains.names.is_empty() && !domains.has_own_certificate
+                }),
+                lines: node.lines(name),
+                parts: group.line_parts(own),
+            };
+            (name.clone(), wanted)
+        });
+        let named = config
+            .groups
+            .keys()
+            .chain(config.builds.keys())
+            .chain(config.balancer.groups().map(|(name, _)| name));
+        Self {
+            groups: groups.collect(),
+            removed: named
+                .filter(|name| fleet.check_joinable(name, own).is_err())
+                .cloned()
+                .collect(),
+        }
+    }
+
+    /// Returns what is missing or differs for each group. Blocks.
+    pub(super) fn drift(&self) -> BTreeMap<GroupName, Vec<String>> {
+        let all = self.groups.iter().map(|(group, wanted)| (group.clone(), wanted.drift(group)));
+        all.filter(|(_, names)| !names.is_empty()).collect()
+    }
+
+    /// Blocks.
+    pub(super) fn local(&self, config: &Config, all_groups: &[GroupName]) -> LocalSetup {
+        let lines = self.groups.iter().filter_map(|(group, wanted)| {
+            let stored = wanted.lines.as_ref()?;
+            let paths = Vec::from_iter(
+                line_files::here(group).0.into_keys().filter(|path| !stored.0.contains_key(path)),
+            );
+            (!paths.is_empty()).then(|| (group.clone(), paths))
+        });
+        let followers = follower_state::load(&config.data_dir, all_groups);
+        LocalSetup {
+            notifications: config.notifications.keys().cloned().collect(),
+            follows: followers.into_iter().map(|state| (state.group, state.arguments)).collect(),
+            lines: lines.collect(),
+            removed_groups: self.removed.iter().cloned().collect(),
+        }
+    }
+}
+
+impl Wanted {
+    fn drift(&self, group: &GroupName) -> Vec<String> {
+        let (is_site, is_php) =
+            (self.kind.is_some_and(GroupKind::is_site), self.kind == Some(GroupKind::Php));
+        let programs = [
+            self.kind.map(|kind| if is_site { "nginx" } else { kind.name() }),
+            self.needs_certbot.then_some("certbot"),
+        ];
+        let programs = programs.into_iter().flatten().filter(|name| program::named(name).is_none());
+        let php = (is_php && site::php_fpm().is_none()).then_some("php-fpm");
+        let files =
+            [is_site.then(|| site::nginx_file(group)), is_php.then(|| site::pool_file(group))];
+        let lines = self
+            .lines
+            .iter()
+            .flat_map(|lines| line_files::differing(group, &lines.only(&self.parts)));
+        let files = files.into_iter().flatten().filter(|file| !file.exists()).chain(lines);
+        programs
+            .chain(php)
+            .map(str::to_owned)
+            .chain(files.map(|file| file.display().to_string()))
+            .collect()
+    }
+}

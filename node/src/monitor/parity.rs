@@ -1,0 +1,107 @@
+//! Comparison of this server with each group in which it is new. The log lets it start once the two are equal.
+
+use std::time::{Duration, Instant};
+
+use baton_host::line_files;
+use baton_protocol::fleet::settings::lines::Lines;
+use baton_protocol::fleet::settings::newcomers::{Lack, Parity, ParityReport};
+use baton_protocol::id::NodeId;
+use baton_protocol::node::{Node, Operation};
+
+use super::storage;
+use crate::driver::NodeHandle;
+
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// Time for the other servers to connect, and to pass the key of the lines on.
+const OTHERS_WITHIN: Duration = Duration::from_secs(20);
+
+/// Servers in service whose storage is compared.
+const OTHERS_MAX: usize = 3;
+
+struct Comparison {
+    /// State of the log.
+    known: ParityReport,
+    /// Lines that this server must have; `None` if it cannot read them.
+    lines: Option<Lines>,
+    others: Vec<NodeId>,
+}
+
+/// Keeps the log up to date, until the node ends.
+pub(super) async fn report(node: NodeHandle) {
+    let mut since = Instant::now();
+    while let Some(due) = node.look(|this, _| Comparison::due(this)).await {
+        if due.is_empty() {
+            since = Instant::now();
+        }
+        for comparison in due {
+            let parity = comparison.result(&node, since.elapsed() < OTHERS_WITHIN).await;
+            if let Some(parity) = parity.filter(|parity| *parity != comparison.known.parity) {
+                // The next look repeats a report that has not reached the log.
+                let _ = node
+                    .operate(Operation::ReportParity(ParityReport { parity, ..comparison.known }))
+                    .await;
+            }
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+impl Comparison {
+    fn due(this: &Node) -> Vec<Self> {
+        let (fleet, node) = (this.fleet(), this.id());
+        let due = fleet.groups().iter().filter_map(|(name, group)| {
+            let (parity, parts) = (Parity::Lacks(fleet.lack(group, node)?), group.line_parts(node));
+            let key = group.settings.lines.as_ref().map(|lines| lines.key);
+            let mut others = Vec::from_iter(group.counted().filter(|_| group.may_share_storage()));
+            others
+                .sort_by_cached_key(|other| this.connected().all(|connected| connected != *other));
+            others.truncate(OTHERS_MAX);
+            Some(Self {
+                known: ParityReport {
+                    group: name.clone(),
+                    node,
+                    lines: key,
+                    parity,
+                    person: String::new(),
+                },
+                lines: if parts.is_empty() {
+                    Some(Lines::default())
+                } else {
+                    this.lines(name).map(|lines| lines.only(&parts))
+                },
+                others,
+            })
+        });
+        due.collect()
+    }
+
+    /// Returns `None` if another look may know more.
+    async fn result(&self, node: &NodeHandle, is_early: bool) -> Option<Parity> {
+        let Some(lines) = self.lines.clone() else {
+            return (!is_early).then_some(Parity::Lacks(Lack::Lines));
+        };
+        let group = self.known.group.clone();
+        if !tokio::task::spawn_blocking(move || line_files::differing(&group, &lines))
+            .await
+            .ok()?
+            .is_empty()
+        {
+            return Some(Parity::Lacks(Lack::Lines));
+        }
+        if self.others.is_empty() {
+            return Some(Parity::Equal);
+        }
+        let (place, answers) =
+            storage::missing(node, &self.known.group, self.known.node, &self.others).await?;
+        // The silence of the others ends no lack that is known.
+        let needs_answers =
+            is_early || matches!(self.known.parity, Parity::Lacks(Lack::Storage(_)));
+        match place {
+            Some(place) => Some(Parity::Lacks(Lack::Storage(place.display().to_string()))),
+            None => {
+                (answers >= self.others.len().min(2) || !needs_answers).then_some(Parity::Equal)
+            }
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Problems of servers that differ from what their groups need.
+
+use baton_api::finding::{Finding, FindingKind};
+use baton_api::fix::Fix;
+use baton_api::view::named;
+use baton_protocol::fleet::settings::newcomers::Lack;
+
+use super::Observations;
+
+pub fn check(seen: &Observations) -> Vec<Finding> {
+    let all =
+        seen.health.nodes.iter().flat_map(|server| {
+            server.drift.iter().map(|(group, names)| (&server.node, group, names))
+        });
+    let serving = all.filter(|(server, group, _)| {
+        seen.status.group(group).is_some_and(|view| !view.held.contains_key(*server))
+    });
+    let findings = serving.map(|(server, group, names)| {
+        FindingKind::Drift
+            .of_group(group.as_str(), format!("missing or changed on {server}: {}", named(names)))
+            .on(server)
+            .fix(Fix::prepare(group).on(server).hint("to see the difference and mend it"))
+    });
+    findings.collect()
+}
+
+/// Returns the problem of a new server that gets no users, once its lack is known.
+pub fn held(group: &str, server: &str, lack: &Lack) -> Option<Finding> {
+    let fix = match lack {
+        Lack::Comparison => return None,
+        Lack::Lines => Fix::prepare(group).on(server).hint("to write them"),
+        Lack::Storage(_) => Fix::manual(
+            "make that directory and mount the storage; the server then starts by itself",
+        ),
+    };
+    let problem =
+        format!("the new server {server} gets no users, because it is {}", lack.in_words());
+    Some(
+        FindingKind::Drift
+            .of_group(group, problem)
+            .on(server)
+            .fixes([fix, Fix::serve_as_is(server, group).hint("to do without")]),
+    )
+}
