@@ -15,6 +15,7 @@ mod own_nginx;
 pub mod reload;
 mod reserve;
 pub mod server;
+mod site_visitor;
 pub mod succession;
 pub mod web;
 

@@ -67,7 +67,7 @@ fn add(lines: &mut Lines, directory: &Path, prefix: &str) -> Result<(), String> 
             if text.contains(saved::is_foreign) {
                 return Err(format!("{} is no text in UTF-8", file.display()));
             }
-            lines.0.insert(path, Secret(text.replace("\r\n", "\n")));
+            lines.0.insert(path, Secret(text.trim_start_matches('\u{feff}').replace("\r\n", "\n")));
         }
     }
     lines.check()

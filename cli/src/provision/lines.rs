@@ -168,7 +168,12 @@ impl LineSource<'_> {
         )) {
             return Ok(None);
         }
-        store(self.mesh, self.group, lines.clone()).await.map(|()| Some(lines))
+        store(self.mesh, self.group, lines.clone()).await?;
+        tell_line(&format!(
+            "warning: copy {} from {server} into your directory of --lines, because that option replaces all lines. Servers in service are not changed now; for those that lack these files: baton doctor",
+            paths.join(", ")
+        ));
+        Ok(Some(lines))
     }
 }
 

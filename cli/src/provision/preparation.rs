@@ -276,7 +276,11 @@ pub async fn prepare(
         steps.push((server.access, step));
         names.push(name);
     }
-    let advice = "Then repeat this command";
+    let advice = if names.len() > 1 {
+        "Then repeat this command. Other servers may have their changes already"
+    } else {
+        "Then repeat this command"
+    };
     on_all::<()>(at_once, advice).await?;
     for (before, step) in in_turn.into_iter().enumerate() {
         if before > 0 {

@@ -83,8 +83,7 @@ pub async fn undo_on(
             }
             Ok(kept) => tell_line(&printable(&in_words(server, &kept))),
             Err(failed) => {
-                let fix =
-                    Fix::prepare(group).with(["--undo".to_owned()]).on(server).hint("to finish");
+                let fix = Fix::undo_preparation(group).on(server).hint("to finish");
                 tell_line(&printable(&format!(
                     "warning: {server} may still have files of {group}: {}\n{}",
                     failed.message,

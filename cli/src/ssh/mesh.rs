@@ -190,6 +190,10 @@ impl Step {
 
 /// Returns the lines that this server's daemon can read.
 async fn stored_lines(shared: &Shared, group: &GroupName) -> Result<Option<Lines>, Failed> {
+    // The daemon would leave a file that this command can neither read nor delete.
+    if !rustix::process::geteuid().is_root() {
+        return Ok(None);
+    }
     let Some(file) = shared.client().lines_file(group).await? else { return Ok(None) };
     let read = std::fs::read(&file).and_then(|bytes| std::fs::remove_file(&file).map(|()| bytes));
     read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))

@@ -86,6 +86,7 @@ impl Ended {
     /// Returns the error of a baton that has failed on `host`, with its exit code.
     pub fn failure(&self, host: &str) -> Failed {
         let why = self.stderr.trim().trim_start_matches("baton: ");
+        let why = if why.is_empty() { "the command was cut off there" } else { why };
         let exit = Some(Exit::of(self.status)).filter(|it| *it != Exit::Done);
         Failed { message: format!("{host}: {why}"), exit: exit.unwrap_or(Exit::Error) }
     }

@@ -100,9 +100,12 @@ impl Director {
             let lines =
                 Lines([("site/own.conf".to_owned(), Secret("deny all;".to_owned()))].into());
             let key = SecretKey::from_seed(secret(&mut world.rng));
-            if let Ok(order) =
-                world.judge.newest().seal_lines(&group(), &lines, &key, "ann".to_owned())
-            {
+            if let Ok(order) = world.judge.newest().seal_lines(
+                &group(),
+                &lines,
+                (&key, world.hosts[host].config.node),
+                "ann".to_owned(),
+            ) {
                 world.after(
                     Duration::ZERO,
                     Event::Operate {

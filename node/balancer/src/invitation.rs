@@ -52,7 +52,7 @@ impl Invitation {
         {
             // The command asks again after these words, and another server passes the key on meanwhile.
             let lines = this.lines(name).ok_or_else(|| format!("it cannot read the own lines, although a command {NOT_NAMED} {name}. Give them again: baton group set {name} --lines DIRECTORY"))?;
-            if !line_files::differing(name, &lines.only(&group.line_parts(this.id()))).is_empty() {
+            if !line_files::are_in_force(name, &lines.only(&group.line_parts(this.id()))) {
                 return Err(format!(
                     "it lacks the group's own lines. Run there: baton server prepare -g {name}. To do without them, run there: baton lb nginx -g {name} --apply"
                 ));

@@ -20,6 +20,7 @@ pub mod memory;
 pub mod mounts;
 pub mod nginx;
 pub mod older_systemd;
+pub mod preparation_records;
 pub mod processes;
 pub mod program;
 pub mod quota;

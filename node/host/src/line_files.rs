@@ -8,6 +8,7 @@ use baton_protocol::fleet::settings::keys::Secret;
 use baton_protocol::fleet::settings::lines::{LINE_FILES_MAX, LINES_BYTES_MAX, LinePart, Lines};
 use baton_protocol::id::GroupName;
 
+use crate::preparation_records::{Unfinished, Written};
 use crate::site;
 
 /// File with one directive, which baton puts among the own lines of a new site. A person may change or delete it.
@@ -41,6 +42,11 @@ pub const CONNECTIONS: Preset = Preset {
 
 /// All presets.
 pub const PRESETS: [Preset; 3] = [DOMAIN_UPLOADS, SITE_UPLOADS, CONNECTIONS];
+
+/// Whether a file is an unchanged preset.
+pub fn is_preset(path: &str, text: &str) -> bool {
+    PRESETS.iter().any(|preset| preset.path == path && preset.text == text)
+}
 
 /// Returns the directory of the lines for nginx in front of a group.
 pub fn domain_directory(group: &GroupName) -> PathBuf {
@@ -76,6 +82,22 @@ pub fn differing(group: &GroupName, lines: &Lines) -> Vec<PathBuf> {
     lines.0.iter().filter_map(differs).collect()
 }
 
+/// Whether nginx has these lines. Until a preparation has ended, it may not have read them, and they may be taken back. Blocks.
+pub fn are_in_force(group: &GroupName, lines: &Lines) -> bool {
+    lines.0.is_empty() || (differing(group, lines).is_empty() && !Unfinished::path(group).exists())
+}
+
+/// Returns the places of the files that baton has written, and that these lines no longer have. Blocks.
+pub fn withdrawn(group: &GroupName, lines: &Lines) -> Vec<PathBuf> {
+    // A plan names a record that cannot be read.
+    let written = Written::load(group).unwrap_or_default();
+    let old = here(group)
+        .0
+        .into_iter()
+        .filter(|(path, text)| !lines.0.contains_key(path) && written.has(path, &text.0));
+    old.filter_map(|(path, _)| place(group, &path)).collect()
+}
+
 /// Returns the lines of this server, without unchanged presets. Blocks.
 pub fn here(group: &GroupName) -> Lines {
     let mut paths = vec!["php.conf".to_owned()];
@@ -88,10 +110,7 @@ pub fn here(group: &GroupName) -> Lines {
     }
     let own = paths.into_iter().filter_map(|path| {
         let text = text_at(&place(group, &path)?)?;
-        PRESETS
-            .iter()
-            .all(|preset| preset.path != path || preset.text != text)
-            .then_some((path, Secret(text)))
+        (!is_preset(&path, &text)).then_some((path, Secret(text)))
     });
     Lines(own.collect())
 }

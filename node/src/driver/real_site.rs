@@ -13,7 +13,7 @@ use baton_protocol::id::GroupName;
 use baton_protocol::node::Input;
 
 use super::Driver;
-use crate::monitor::site;
+use crate::site_visitor::visitor;
 use baton_balancer::entrance::{self, Entrance, Found, Trace};
 use baton_balancer::nginx::VisitLog;
 use baton_service::visit::Visitor;
@@ -45,9 +45,7 @@ impl Driver {
                 if let Ok(Found::At(entrance)) =
                     tokio::task::spawn_blocking(move || entrance::find(&data_dir, &name)).await
                 {
-                    Errand { visitor: site::visitor(&entrance).1, entrance, order }
-                        .run(&mut visit)
-                        .await;
+                    Errand { visitor: visitor(&entrance).1, entrance, order }.run(&mut visit).await;
                 }
             };
             let is_whole = tokio::time::timeout(VISITED_WITHIN, work).await.is_ok();

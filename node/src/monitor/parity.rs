@@ -82,26 +82,18 @@ impl Comparison {
             return (!is_early).then_some(Parity::Lacks(Lack::Lines));
         };
         let group = self.known.group.clone();
-        if !tokio::task::spawn_blocking(move || line_files::differing(&group, &lines))
+        if !tokio::task::spawn_blocking(move || line_files::are_in_force(&group, &lines))
             .await
             .ok()?
-            .is_empty()
         {
             return Some(Parity::Lacks(Lack::Lines));
         }
         if self.others.is_empty() {
             return Some(Parity::Equal);
         }
-        let (place, answers) =
-            storage::missing(node, &self.known.group, self.known.node, &self.others).await?;
         // The silence of the others ends no lack that is known.
-        let needs_answers =
-            is_early || matches!(self.known.parity, Parity::Lacks(Lack::Storage(_)));
-        match place {
-            Some(place) => Some(Parity::Lacks(Lack::Storage(place.display().to_string()))),
-            None => {
-                (answers >= self.others.len().min(2) || !needs_answers).then_some(Parity::Equal)
-            }
-        }
+        let waits = is_early || matches!(self.known.parity, Parity::Lacks(Lack::Storage(_)));
+        let found = storage::compare(node, &self.known.group, self.known.node, &self.others).await;
+        found.or((!waits).then_some(Parity::Equal))
     }
 }

@@ -1,21 +1,18 @@
 //! Question what a user gets from a group: the node beside each balancer asks for the front page through its own site.
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use baton_protocol::agent::visit::{Answer, Kind, NEW_ANSWERS_WITHIN};
+use baton_protocol::agent::visit::{Answer, Kind};
 use baton_protocol::baton_toml::intended::Intended;
-use baton_protocol::baton_toml::question::HttpQuestion;
 use baton_protocol::id::GroupName;
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;
 use crate::monitor::query::Query;
+use crate::site_visitor::visitor;
 use baton_api::view::SiteView;
-use baton_balancer::domains::challenge::own_address;
 use baton_balancer::entrance::{self, Entrance, Found};
-use baton_service::visit::Visitor;
 
 /// Time limit for an answer: that of the page, that of its files, and a reading of the configuration.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(35);
@@ -63,27 +60,6 @@ pub(super) async fn answer(
     }
 }
 
-/// Returns the address of a site's front page, and a visitor that comes in there.
-pub(crate) fn visitor(Entrance { address, site, path, .. }: &Entrance) -> (String, Visitor) {
-    let (scheme, usual_port) = if site.is_https { ("https", 443) } else { ("http", 80) };
-    let mut host = site.host.clone().unwrap_or_else(|| name_of(address.ip()));
-    if address.port() != usual_port {
-        host += &format!(":{}", address.port());
-    }
-    let (url, headers) = (format!("{scheme}://{host}{path}"), [("host".to_owned(), host)].into());
-    let question = HttpQuestion { headers, has_tls: site.is_https, ..HttpQuestion::default() };
-    (
-        url,
-        Visitor {
-            authority: address.to_string(),
-            question,
-            site: None,
-            user: None,
-            within: NEW_ANSWERS_WITHIN,
-        },
-    )
-}
-
 async fn visit(entrance: Entrance, intended: &Intended) -> SiteView {
     let ((url, visitor), began) = (visitor(&entrance), Instant::now());
     let mut stops = visitor.visit(&[entrance.path]).await;
@@ -112,13 +88,5 @@ async fn visit(entrance: Entrance, intended: &Intended) -> SiteView {
         milliseconds: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
         files: files.len(),
         missing: missing.map(ToString::to_string).collect(),
-    }
-}
-
-/// Returns the address by which others know a site without a name, which this machine reaches at `local`.
-fn name_of(local: IpAddr) -> String {
-    match own_address().filter(|_| local.is_loopback()).unwrap_or(local) {
-        IpAddr::V4(ip) => ip.to_string(),
-        IpAddr::V6(ip) => format!("[{ip}]"),
     }
 }

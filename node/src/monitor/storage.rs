@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use baton_protocol::fleet::settings::newcomers::{Lack, Parity};
 use baton_protocol::id::{GroupName, NodeId};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -155,13 +156,13 @@ pub(super) async fn check(
     findings
 }
 
-/// Returns a place that the `others` share and a `new` server lacks, and how many of them have answered; `None` if the new one has not.
-pub(super) async fn missing(
+/// Finds out whether a `new` server has the storage that the `others` share; `None` if the answers do not tell.
+pub(super) async fn compare(
     node: &NodeHandle,
     group: &GroupName,
     new: NodeId,
     others: &[NodeId],
-) -> Option<(Option<PathBuf>, usize)> {
+) -> Option<Parity> {
     let question = Question::about(group);
     let look = async || {
         let answers = join_all(Vec::from_iter(
@@ -177,7 +178,9 @@ pub(super) async fn missing(
         )
     };
     let (first, mut mounted) = (look().await, BTreeMap::new());
-    let mut answers = first.len();
+    let enough = others.len().min(2);
+    let mut is_certain =
+        first.len() >= enough || first.iter().flat_map(|(_, all)| all).any(|kept| kept.is_mounted);
     for (other, all) in first {
         mounted.extend(
             all.into_iter()
@@ -189,24 +192,23 @@ pub(super) async fn missing(
         question.ask(node, writer, Step::Put(path.clone())).await;
         let (seen, own) = tokio::join!(look(), question.ask(node, new, Step::Look));
         question.ask(node, writer, Step::Remove(path.clone())).await;
-        answers = answers.min(seen.len());
         let sharing = seen
             .iter()
             .flat_map(|(_, all)| all)
             .filter(|kept| kept.path == path && kept.has_marker)
             .count();
-        let own = own?.into_iter().find(|kept| kept.path == path);
-        // The last of two servers has nobody to share with, so its file system tells.
-        if sharing > usize::from(!theirs.is_remote)
-            && !own.as_ref().is_some_and(|kept| kept.has_marker)
-        {
-            return Some((
-                Some(own.and_then(|kept| kept.place).or(theirs.place).unwrap_or(path)),
-                answers,
-            ));
+        let own = own.unwrap_or_default().into_iter().find(|kept| kept.path == path);
+        if own.as_ref().is_some_and(|kept| kept.has_marker) {
+            continue;
         }
+        // The last of two servers has nobody to share with, so its file system tells.
+        if sharing > usize::from(!theirs.is_remote) {
+            let place = own.and_then(|kept| kept.place).or(theirs.place).unwrap_or(path);
+            return Some(Parity::Lacks(Lack::Storage(place.display().to_string())));
+        }
+        is_certain &= sharing > 0 && seen.len() >= enough;
     }
-    Some((None, answers))
+    is_certain.then_some(Parity::Equal)
 }
 
 impl Findings {

@@ -331,7 +331,9 @@ async fn prepare(
     let mut blueprint =
         Blueprint { settings, certificate, groups, lines: lines.cloned(), like: None };
     let mut agreement = arguments.consent.given.agreement(lines);
-    if lines.is_none() {
+    let prepared =
+        Role { serves: !names.is_empty(), has_domains: !of_front.is_empty(), builds: false };
+    if lines.is_none() && !blueprint.line_parts(prepared).is_empty() {
         let source = LineSource { shared, mesh, status: &status, group };
         let serves = arguments.servers.iter().any(|name| !before.servers.contains(name.as_str()));
         let has_domains = of_front.iter().any(|name| !before.balancers.contains(name));

@@ -88,7 +88,7 @@ pub async fn run(
         (Role { serves: true, ..Role::default() }, consent.given.agreement(None));
     let mut blueprint = Blueprint { settings: settings.clone(), like, ..Blueprint::default() };
     blueprint.settings.port = settings.port.or(port);
-    if consent.prepares() && !as_is {
+    if consent.prepares() {
         let source = LineSource { shared, mesh: &mesh, status: &status, group };
         blueprint.lines = source.for_newcomers(&blueprint.line_parts(role), &agreement).await?;
     }

@@ -16,7 +16,7 @@ use crate::provision::preparation::{self, Server, Yes};
 use crate::provision::removal;
 use crate::provision::settings::view_of;
 use crate::ssh::mesh::{Mesh, Step};
-use crate::terminal::output::{done, tell_line};
+use crate::terminal::output::{done, is_affirmed, tell_line};
 
 /// Prepare this server for a group of containers, a static site or PHP, for an outer balancer, or as the balancer for its domains.
 ///
@@ -54,6 +54,15 @@ pub async fn run(
         return Err(Failed::refused("this changes the server, and needs root: run it with sudo"));
     }
     if undo {
+        let doubt = format!(
+            "this server is in no mesh, so baton cannot tell whether it still serves {group}"
+        );
+        if !shared.data_dir.join("mesh").exists()
+            && !consent.yes
+            && !is_affirmed(&format!("{doubt}. Delete its sites?"))
+        {
+            return Err(Failed::refused(format!("{doubt}. To delete its sites, add --yes")));
+        }
         let kept = removal::undo_here(shared, &group).await?;
         done(
             shared.output,
@@ -145,6 +154,12 @@ async fn from_mesh(shared: &Shared, group: &GroupName) -> Result<(SettingsView, 
         .any(|node| node.name == own && node.groups.iter().any(|name| name == group.as_str()));
     let has_domains = settings.balancers.contains(&own) && !settings.domains.names.is_empty();
     let serves = is_member || settings.servers.contains(&own) || !has_domains;
+    if let Some(kind) = settings.kind.filter(|_| !serves) {
+        tell_line(&format!(
+            "note: this server is a balancer of {group}. If it is to run the service, too, add --kind {}",
+            kind.name()
+        ));
+    }
     let builds = settings.builder == Some(own);
     Ok((settings, Role { serves, has_domains, builds }))
 }

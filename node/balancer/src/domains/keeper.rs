@@ -84,6 +84,11 @@ impl Keeper {
         domain: &Domain,
     ) -> Result<Option<CertificateState>, String> {
         let [pair, _] = grant.pairs(&self.group, domain);
+        // The removal of the group must also find a certificate that another group has got.
+        if !self.records.contains_key(domain) && certbot::pair(domain).chain.exists() {
+            self.records.insert(domain.clone(), Record::default());
+            self.store()?;
+        }
         let validity = pair.read_for(domain).map(|it| it.validity);
         let valid_until = validity.map(|it| it.until);
         if validity.is_some_and(|it| it.urgency(clock::wall()).is_none()) {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use baton_files::engine::Engine;
 use baton_files::paths::INSTALLED;
 use baton_protocol::id::GroupName;
+use baton_source::upload;
 
 use super::layers::Layers;
 use super::{command, taint};
@@ -13,7 +14,14 @@ use super::{command, taint};
 pub fn places(group: &GroupName) -> Vec<PathBuf> {
     let named =
         [INSTALLED, taint::DIRECTORY].map(|directory| Path::new(directory).join(group.as_str()));
-    [command::home_of(group)].into_iter().chain(Layers::places(group)).chain(named).collect()
+    let turns = ["queue", "last"]
+        .map(|ending| Path::new(upload::cache::DIRECTORY).join(format!("{group}.{ending}")));
+    [command::home_of(group)]
+        .into_iter()
+        .chain(Layers::places(group))
+        .chain(named)
+        .chain(turns)
+        .collect()
 }
 
 /// Removes the layers from an engine. Their list is among the [`places`].

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use baton_files::access::Access;
 use baton_protocol::text::shorten;
 
-use super::change::output;
-use super::unfinished::{WAITS_AT_MOST, at, progress};
+use super::change::{at, output};
+use super::turn::{WAITS_AT_MOST, progress};
 
 /// Output of the last run of apt or dpkg. A pipe would end them with the connection.
 const LOG: &str = "/var/log/baton-apt.log";

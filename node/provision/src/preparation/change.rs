@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::lines::LinesChange;
-use super::unfinished::at;
 use baton_api::systemctl::systemctl;
 use baton_balancer::configuration::files::difference;
 use baton_files::access::{Access, temporary_file};
@@ -311,6 +310,19 @@ fn load_site(path: &Path) -> Result<(), String> {
         );
     }
     systemctl(&["enable", "--now", "nginx"])
+}
+
+/// Deletes a file, if it is there.
+pub(super) fn delete(file: &Path) -> Result<(), String> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at(file)(error)),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> String + use<> {
+    let path = path.display().to_string();
+    move |error| format!("{path}: {error}")
 }
 
 /// Runs a program to its end, and returns its output.

@@ -1,21 +1,21 @@
 //! Change that gives a server the own lines of its group: all files at once, and only if nginx and PHP-FPM take them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use baton_files::access::Access;
 use baton_files::file::replace_private;
-use baton_host::line_files::{self, PRESETS, Preset, place, text_at};
+use baton_host::line_files::{self, PRESETS, Preset, is_preset, place, text_at};
+use baton_host::preparation_records::{Written, hash, store};
 use baton_host::site;
-use baton_protocol::fleet::settings::lines::{LinePart, Lines};
+use baton_protocol::fleet::settings::lines::{LINES_BYTES_MAX, LinePart, Lines};
 use baton_protocol::id::GroupName;
 use serde::{Deserialize, Serialize};
 
-use super::change::{NewFile, Rights, indented, output};
-use super::unfinished::{self, at, delete};
+use super::change::{NewFile, Rights, at, delete, indented, output};
 
-/// Directory with the files that a person had changed on this server before baton replaced them.
+/// Directory with the files that baton has withdrawn, or replaced after a person had changed them.
 pub(super) const BACKUPS: &str = "/var/backups/baton";
 
 /// Lines that one server is to have.
@@ -29,45 +29,18 @@ pub struct WantedLines {
     pub files: Lines,
 }
 
-/// Record of what baton has done among the own lines of a group.
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct Written {
-    /// Paths, each with the hashes of the texts that baton may have put there.
-    files: BTreeMap<String, BTreeSet<String>>,
-    /// Presets that have given way to a person's lines, and come back when those go.
-    displaced: BTreeSet<String>,
-}
-
-impl Written {
-    pub(super) fn path(group: &GroupName) -> PathBuf {
-        unfinished::record(group, "lines")
-    }
-
-    pub(super) fn load(group: &GroupName) -> Result<Self, String> {
-        unfinished::load(&Self::path(group)).map(Option::unwrap_or_default)
-    }
-
-    /// Whether a text is from baton, so that nothing is lost with it.
-    pub(super) fn has(&self, path: &str, text: &str) -> bool {
-        is_preset(path, text)
-            || self.files.get(path).is_some_and(|hashes| hashes.contains(&hash(text)))
-    }
-}
-
-fn is_preset(path: &str, text: &str) -> bool {
-    PRESETS.iter().any(|preset| preset.path == path && preset.text == text)
-}
-
-fn hash(text: &str) -> String {
-    blake3::hash(text.as_bytes()).to_string()
-}
-
 /// Change of one file.
 struct Edit {
     path: String,
     place: PathBuf,
     before: Option<String>,
     after: Option<String>,
+}
+
+impl Edit {
+    fn is_of_domain(&self) -> bool {
+        matches!(LinePart::of(&self.path), Some((LinePart::Domain, _)))
+    }
 }
 
 pub(super) struct LinesChange {
@@ -126,6 +99,19 @@ impl LinesChange {
     pub(super) fn differences(&self) -> Result<(Vec<String>, bool), String> {
         let written = Written::load(&self.group)?;
         let edits = self.edits(&written);
+        // Such a file could not come back as it was.
+        let is_odd = |edit: &&Edit| {
+            edit.place.is_symlink()
+                || edit.before.as_ref().is_some_and(|text| {
+                    text.len() > LINES_BYTES_MAX || text.contains(char::REPLACEMENT_CHARACTER)
+                })
+        };
+        if let Some(odd) = edits.iter().find(is_odd) {
+            return Err(format!(
+                "{} is a link, or no short text in UTF-8, and baton replaces no such file. Move it away",
+                odd.place.display()
+            ));
+        }
         let words = edits.iter().map(|Edit { path, place, before, after }| {
             let is_own = before.as_ref().is_some_and(|text| !written.has(path, text));
             let backup = if is_own {
@@ -135,7 +121,10 @@ impl LinesChange {
             };
             match after {
                 Some(text) => format!("write {}{backup}{}", place.display(), shown(path, text)),
-                None => format!("delete {}", place.display()),
+                None if before.as_ref().is_some_and(|text| is_preset(path, text)) => {
+                    format!("delete {}", place.display())
+                }
+                None => format!("move {} to {BACKUPS}/{}", place.display(), self.group),
             }
         });
         let pool = self
@@ -158,27 +147,48 @@ impl LinesChange {
         for Edit { path, place, before, after } in &edits {
             match before {
                 Some(text) if is_preset(path, text) => _ = written.displaced.insert(path.clone()),
-                Some(text) if !written.has(path, text) => self.back_up(place, text)?,
+                Some(text) if !written.has(path, text) || after.is_none() => {
+                    self.back_up(place, text)?
+                }
                 _ => {}
             }
             let present = before.iter().filter(|text| written.has(path, text));
             let hashes = present.chain(after).map(|text| hash(text)).collect();
             written.files.insert(path.clone(), hashes);
         }
-        // A file that was here before the group had it goes with the group's lines, too.
+        // A file that was here before the group had it goes with the group's lines, too. It may be the person's only one.
         for (path, text) in &self.wanted.files.0 {
+            if let Some(place) = place(&self.group, path).filter(|_| !written.has(path, &text.0)) {
+                self.back_up(&place, &text.0)?;
+            }
             written.files.entry(path.clone()).or_default().insert(hash(&text.0));
         }
-        unfinished::store(&record, &written)?;
+        store(&record, &written)?;
         edits.extend(self.pool_edit());
         // The daemon may reload nginx at any time, so a file that closes a path goes only after its successor is there.
-        edits.sort_by_key(|edit| (edit.after.is_none(), is_configuration(&edit.path)));
+        edits.sort_by_key(|edit| {
+            (edit.is_of_domain(), edit.after.is_none(), is_configuration(&edit.path))
+        });
+        let rights = Vec::from_iter(
+            edits.iter().map(|edit| edit.place.metadata().ok().map(|found| Rights::of(&found))),
+        );
         let made = edits
-            .iter()
-            .try_for_each(|edit| self.put(edit, edit.after.as_deref()))
-            .and_then(|()| self.test());
+            .chunk_by(|a, b| a.is_of_domain() == b.is_of_domain())
+            .enumerate()
+            .try_for_each(|(before, part)| {
+                // The daemon adapts one site at a time, and only if nginx takes the other one. The last test judges both.
+                if before > 0 {
+                    let _ = self.test();
+                }
+                part.iter().try_for_each(|edit| self.put(edit, edit.after.as_deref(), None))
+            });
+        let made = made.and_then(|()| self.test());
         made.or_else(|why| {
-            edits.iter().rev().try_for_each(|edit| self.put(edit, edit.before.as_deref()))?;
+            edits
+                .iter()
+                .zip(rights)
+                .rev()
+                .try_for_each(|(edit, rights)| self.put(edit, edit.before.as_deref(), rights))?;
             Err(format!("the lines are not kept: {why}"))
         })
     }
@@ -194,7 +204,12 @@ impl LinesChange {
         made.and_then(|()| std::fs::copy(place, &copy)).map(drop).map_err(at(&copy))
     }
 
-    fn put(&self, Edit { path, place, .. }: &Edit, text: Option<&str>) -> Result<(), String> {
+    fn put(
+        &self,
+        Edit { path, place, .. }: &Edit,
+        text: Option<&str>,
+        earlier: Option<Rights>,
+    ) -> Result<(), String> {
         let Some(text) = text else { return delete(place) };
         let reader = match LinePart::of(path) {
             None => return baton_files::file::replace(place, text).map_err(at(place)),
@@ -206,9 +221,14 @@ impl LinesChange {
             mode: 0o640,
             ..Rights::public()
         };
-        NewFile { path: place.clone(), text: text.to_owned(), rights, is_secret: true }
-            .replace()
-            .map_err(at(place))
+        NewFile {
+            path: place.clone(),
+            text: text.to_owned(),
+            rights: earlier.unwrap_or(rights),
+            is_secret: true,
+        }
+        .replace()
+        .map_err(at(place))
     }
 
     fn test(&self) -> Result<(), String> {

@@ -2,7 +2,7 @@
 //!
 //! All this gives power over the machine. So only a command of root does it, after a person has seen the [`Plan`], and never a daemon.
 //!
-//! * `request`: what a server must have; `change`: single changes; `unfinished`: those that an interruption has left
+//! * `request`: what a server must have; `change`: single changes; `turn`: one command at a time
 //! * `kind`: changes for a container or a site; [`model`]: those that make a server like another one; [`front`]: those for the domains of
 //!   a balancer; [`behind`]: those for an outer balancer; [`lines`]: those for a person's own lines
 //! * `apt`: packages; `firewall`: closed ports; [`undo`]: the reverse of it all, for a removed group
@@ -16,8 +16,8 @@ mod kind;
 pub mod lines;
 pub mod model;
 mod request;
+mod turn;
 pub mod undo;
-mod unfinished;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -29,11 +29,11 @@ use serde::{Deserialize, Serialize};
 use baton_api::systemctl::{DAEMON_UNIT, systemctl};
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::{self, Config, GroupConfig, UnitOrigin, edit};
+use baton_host::preparation_records::{self as records, Unfinished, Written};
 use change::Change;
 use lines::LinesChange;
 pub use request::{Blueprint, Request, Role};
-pub use unfinished::PROGRESS;
-use unfinished::Unfinished;
+pub use turn::PROGRESS;
 
 /// Time for nginx to open its ports, and for an engine to answer.
 const SETTLES_WITHIN: Duration = Duration::from_secs(15);
@@ -68,9 +68,8 @@ pub struct Shown {
 /// # Errors
 /// The server cannot be prepared, for the returned reason.
 pub fn plan(request: &Request) -> Result<Shown, String> {
-    let _lock = unfinished::lock()?;
-    let mut shown =
-        Plan::of(request, unfinished::load(&Unfinished::path(&request.group))?)?.shown();
+    let _lock = turn::lock()?;
+    let mut shown = Plan::of(request, records::load(&Unfinished::path(&request.group))?)?.shown();
     shown.notes.extend(firewall::note(&request.open_ports()));
     Ok(shown)
 }
@@ -80,13 +79,13 @@ pub fn plan(request: &Request) -> Result<Shown, String> {
 /// # Errors
 /// A change has failed, and the later ones were not made. Or the server still differs.
 pub fn carry_out(request: &Request, shown: &Shown, reloads: bool) -> Result<(), String> {
-    let (lock, record) = (unfinished::lock()?, Unfinished::path(&request.group));
-    let plan = Plan::of(request, unfinished::load(&record)?)?;
+    let (lock, record) = (turn::lock()?, Unfinished::path(&request.group));
+    let plan = Plan::of(request, records::load(&record)?)?;
     if plan.shown().changes != shown.changes {
         return Err("the server has changed since its plan was shown".to_owned());
     }
     let changes_nginx = plan.changes.iter().any(Change::is_for_nginx);
-    unfinished::store(
+    records::store(
         &record,
         &Unfinished {
             packages: plan.packages.clone(),
@@ -95,7 +94,7 @@ pub fn carry_out(request: &Request, shown: &Shown, reloads: bool) -> Result<(), 
         },
     )?;
     plan.install(&lock)?;
-    unfinished::store(
+    records::store(
         &record,
         &Unfinished {
             changes_nginx,
@@ -112,7 +111,7 @@ pub fn carry_out(request: &Request, shown: &Shown, reloads: bool) -> Result<(), 
     {
         reload_daemon()?;
     }
-    unfinished::delete(&record)
+    change::delete(&record)
 }
 
 fn reload_daemon() -> Result<(), String> {
@@ -236,7 +235,7 @@ impl Plan {
         if !words.is_empty() {
             self.changes.push(Change::Lines(change, words.join("\n")));
         } else if !change.wanted.files.0.is_empty()
-            && (has_new_file || !lines::Written::path(&request.group).exists())
+            && (has_new_file || !Written::path(&request.group).exists())
         {
             self.changes.push(Change::Lines(change, "test the group's own lines".to_owned()));
         }
@@ -267,7 +266,7 @@ impl Plan {
         if self.packages.is_empty() {
             return Ok(());
         }
-        unfinished::progress("installs packages");
+        turn::progress("installs packages");
         apt::install(&self.packages, lock).or_else(|why| {
             // The package starts nginx, which its welcome page prevents without IPv6, or beside another program at port 80.
             if !self.drops_welcome_page() || !Path::new(change::DEFAULT_SITE).is_symlink() {

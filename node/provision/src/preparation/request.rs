@@ -32,11 +32,11 @@ pub struct Blueprint {
 /// Work of a server for a group.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Role {
-    /// It runs the service.
+    /// Whether it runs the service.
     pub serves: bool,
-    /// It has the site for the domains.
+    /// Whether it has the site for the domains.
     pub has_domains: bool,
-    /// It builds the releases.
+    /// Whether it builds the releases.
     pub builds: bool,
 }
 

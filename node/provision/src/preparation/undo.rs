@@ -15,6 +15,7 @@ use baton_files::image;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::{BalancerKind, Config, directory_of, edit};
 use baton_host::line_files::{self, PRESETS, place, text_at};
+use baton_host::preparation_records::{Unfinished, Written};
 use baton_host::site;
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::id::GroupName;
@@ -23,9 +24,8 @@ use baton_service::directory::Directory;
 use baton_service::{home, systemd};
 use serde::{Deserialize, Serialize};
 
-use super::change::{output, reload_nginx};
-use super::lines::{BACKUPS, Written, pool_with_include};
-use super::unfinished::{self, Unfinished, at, delete};
+use super::change::{at, delete, output, reload_nginx};
+use super::lines::{BACKUPS, pool_with_include};
 use super::{apt, config_in, config_text, kind, reload_daemon};
 
 /// Things of a removed group that stay on a server.
@@ -52,15 +52,29 @@ struct Undo<'a> {
 /// # Errors
 /// A file cannot be deleted, or a program fails.
 pub fn undo(group: &GroupName) -> Result<Kept, String> {
-    let _lock = unfinished::lock()?;
+    let _lock = super::turn::lock()?;
     let mut undo = Undo { group, config: config_in(&config_text()?)?, kept: Kept::default() };
     if Path::new(systemd::UNITS).join(follower_unit(group)).exists() {
         baton_deploy::follow::uninstall(group).map_err(|failed| failed.message)?;
     }
     let (has_site, has_front) = (undo.remove_site()?, undo.remove_front()?);
+    if !included(group).is_empty() && kind::has_program("nginx") {
+        undo.note_package("nginx");
+        reload_nginx()?;
+    }
     if !has_site && !has_front {
         undo.remove_included()?;
     }
+    let lines = [
+        site::own_lines(group),
+        line_files::domain_directory(group),
+        line_files::php_file(group),
+        Path::new(BACKUPS).join(group.as_str()),
+    ];
+    lines
+        .iter()
+        .filter(|place| fs::remove_dir(place).is_err() && place.exists())
+        .for_each(|place| undo.keep(place));
     undo.remove_certificates()?;
     undo.remove_images()?;
     for place in caches::places(group) {
@@ -70,6 +84,8 @@ pub fn undo(group: &GroupName) -> Result<Kept, String> {
             delete(&place)
         }?;
     }
+    // The daemon has deleted the releases, and only an empty directory goes here.
+    service_directories().for_each(|service| _ = fs::remove_dir(service));
     undo.list_data();
     [Unfinished::path(group), baton_host::follower_state::path(Path::new(DATA_DIR), group)]
         .iter()
@@ -108,10 +124,7 @@ impl Undo<'_> {
             }
         }
         if text_at(&site).is_some_and(|text| !kind::is_unchanged(&text)) {
-            [site, site::own_lines(group)]
-                .iter()
-                .filter(|place| place.exists())
-                .for_each(|place| self.keep(place));
+            self.kept.own.push(format!("{} (with /etc/nginx/baton/{group}.*)", site.display()));
             return Ok(true);
         }
         delete(&site).map(|()| false)
@@ -141,8 +154,8 @@ impl Undo<'_> {
         if files.iter().any(|file| file.exists()) {
             let words = [
                 format!("/baton/{group}."),
-                format!("baton-{group}"),
-                format!("baton_{group}"),
+                format!("://baton-{group}"),
+                format!(" baton_{group}"),
                 format!("://{group}"),
             ];
             if let Some(user) = user_of(&words, &files)? {
@@ -150,25 +163,21 @@ impl Undo<'_> {
                     "the upstream that {user} uses (/etc/nginx/baton/{group}.*, {})",
                     files[0].display()
                 ));
-                return reload_nginx().map(|()| true);
+                return Ok(true);
             }
         }
         Mandate::withdraw(data_dir, group).map_err(at(data_dir))?;
-        files.iter().take(1).try_for_each(|file| delete(file)).map(|()| false)
+        let Ok(text) = fs::read_to_string(&files[0]) else { return Ok(false) };
+        delete(&files[0])?;
+        // A person's line may need one of its variables.
+        nginx_files()
+            .map(|_| false)
+            .or_else(|why| replace(&files[0], &text).map_err(at(&files[0])).and(Err(why)))
     }
 
     /// Removes the files that only the sites have included, once nginx has dropped those.
     fn remove_included(&mut self) -> Result<(), String> {
         let (group, written) = (self.group, Written::load(self.group)?);
-        let directories = [site::own_lines(group), line_files::domain_directory(group)];
-        let included = Vec::from_iter(
-            beside(&site::include(group, "conf"))
-                .filter(|file| file.file_stem() == Some(group.as_str().as_ref())),
-        );
-        if !included.is_empty() && kind::has_program("nginx") {
-            self.note_package("nginx");
-            reload_nginx()?;
-        }
         let paths = line_files::here(group)
             .0
             .into_keys()
@@ -184,9 +193,14 @@ impl Undo<'_> {
                 .trim_end_matches(|sign: char| sign.is_ascii_digit() || sign == '.')
                 == log.to_string_lossy()
         });
-        let all = Vec::from_iter(unchanged.chain(logs).chain(included));
-        // A person's other site may have borrowed a file, such as that of the passwords.
-        let borrowed = if all.is_empty() { String::new() } else { nginx_files()? };
+        let all = Vec::from_iter(unchanged.chain(logs).chain(included(group)));
+        // A person's other site or a file that stays may need a file, such as that of the passwords.
+        let mut borrowed = if all.is_empty() { String::new() } else { nginx_files()? };
+        let staying = line_files::here(group)
+            .0
+            .into_iter()
+            .filter(|(path, text)| !written.has(path, &text.0));
+        borrowed.extend(staying.map(|(_, text)| text.0));
         for file in all {
             if borrowed.contains(&*file.to_string_lossy()) {
                 self.keep(&file)
@@ -194,11 +208,6 @@ impl Undo<'_> {
                 delete(&file)?
             }
         }
-        directories.iter().for_each(|directory| _ = fs::remove_dir(directory));
-        let rest = directories
-            .into_iter()
-            .chain([line_files::php_file(group), Path::new(BACKUPS).join(group.as_str())]);
-        rest.filter(|place| place.exists()).for_each(|place| self.keep(&place));
         delete(&Written::path(group))
     }
 
@@ -245,7 +254,7 @@ impl Undo<'_> {
             return Ok(());
         };
         self.note_package(if engine == Engine::Docker { "docker.io" } else { "podman" });
-        let services = Vec::from_iter(beside(&Path::new(DATA_DIR).join("releases/any")));
+        let services = Vec::from_iter(service_directories());
         let is_gone = |name: &&str| {
             image::release_of(name).is_some_and(|id| {
                 services.iter().all(|service| !service.join(id.to_string()).exists())
@@ -321,6 +330,21 @@ impl Undo<'_> {
         self.kept.has_reloaded = true;
         reload_daemon()
     }
+}
+
+/// Returns the files that the daemon has written for the sites of a group.
+fn included(group: &GroupName) -> Vec<PathBuf> {
+    beside(&site::include(group, "conf"))
+        .filter(|file| file.file_stem() == Some(group.as_str().as_ref()))
+        .collect()
+}
+
+fn service_directories() -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(Path::new(DATA_DIR).join("releases"))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
 }
 
 /// Returns the entries of a file's directory.

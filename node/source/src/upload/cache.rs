@@ -20,7 +20,7 @@ use baton_api::view::bytes;
 use baton_files::access::{self, Access};
 
 /// Place of the cache, beside those of the builds. No group has a + in its name.
-const DIRECTORY: &str = "/var/cache/baton/+uploads";
+pub const DIRECTORY: &str = "/var/cache/baton/+uploads";
 
 /// Size above which the chunks that were used last longest ago are deleted.
 const KEPT_BYTES_MAX: u64 = 1024 * 1024 * 1024;

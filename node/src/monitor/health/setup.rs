@@ -102,10 +102,13 @@ impl Wanted {
         let php = (is_php && site::php_fpm().is_none()).then_some("php-fpm");
         let files =
             [is_site.then(|| site::nginx_file(group)), is_php.then(|| site::pool_file(group))];
-        let lines = self
-            .lines
-            .iter()
-            .flat_map(|lines| line_files::differing(group, &lines.only(&self.parts)));
+        let lines = self.lines.iter().filter(|lines| !lines.0.is_empty()).flat_map(|lines| {
+            [
+                line_files::differing(group, &lines.only(&self.parts)),
+                line_files::withdrawn(group, lines),
+            ]
+            .concat()
+        });
         let files = files.into_iter().flatten().filter(|file| !file.exists()).chain(lines);
         programs
             .chain(php)

@@ -114,7 +114,21 @@ pub fn notifications(seen: &Observations) -> Vec<Finding> {
 /// Names servers that may not take part in a group of their configuration.
 pub fn refused_groups(seen: &Observations) -> Vec<Finding> {
     let all = seen.of_each(&seen.status.refused_groups, |node| &node.refused_groups);
-    all.map(|(server, why)| FindingKind::RefusedGroup.of_server(server, why).about(why)).collect()
+    let finding = |(server, why): (&str, &String)| {
+        let removed = seen
+            .health
+            .nodes
+            .iter()
+            .filter(|node| node.node == server)
+            .flat_map(|node| &node.local_setup.removed_groups);
+        let undo = removed.map(|group| {
+            Fix::undo_preparation(group)
+                .on(server)
+                .hint("first, to delete its sites and all else that baton has made")
+        });
+        FindingKind::RefusedGroup.of_server(server, why).about(why).fixes(undo)
+    };
+    all.map(finding).collect()
 }
 
 /// Names lines of variables that a service does not get, or that keep it from starting.

@@ -29,7 +29,9 @@ pub(crate) async fn set(
     let order = look(&node, move |this, _| {
         this.check_all_rights()?;
         let is_new = !body.dry_run && this.lines(&group).as_ref() != Some(&body.lines);
-        is_new.then(|| this.fleet().seal_lines(&group, &body.lines, &key, body.person)).transpose()
+        is_new
+            .then(|| this.fleet().seal_lines(&group, &body.lines, (&key, this.id()), body.person))
+            .transpose()
     });
     match order.await?.0.map_err(|refusal| Problem::refused(refusal.to_string()))? {
         Some(order) => operate(&node, Operation::SetLines(order)).await,

@@ -161,7 +161,7 @@ impl Fleet {
         present.copied().chain(self.readers(name)).collect()
     }
 
-    /// Returns the order for new lines, sealed to a new `key`.
+    /// Returns the order for new lines, sealed to a new `key`. The node `by` which it is given can read them, too.
     ///
     /// # Errors
     /// There is no such group, or the lines are not valid.
@@ -169,14 +169,15 @@ impl Fleet {
         &self,
         group: &GroupName,
         lines: &Lines,
-        key: &SecretKey,
+        (key, by): (&SecretKey, NodeId),
         person: String,
     ) -> Result<LinesOrder, Refusal> {
         self.group(group)?;
         lines.check().map_err(Refusal::Order)?;
         let sealed = || {
             let vault = self.vault(group)?;
-            let readers = self.line_readers(group).into_iter().take(super::keys::COPIES_MAX);
+            let readers =
+                self.line_readers(group).into_iter().take(super::keys::COPIES_MAX).chain([by]);
             let servers =
                 readers.filter_map(|node| Some((node, vault.copy(key, &node.0)?))).collect();
             let text = vault.seal(key, SEALED_AS, &Secret(lines.joined()))?;
@@ -200,14 +201,13 @@ impl Fleet {
     }
 
     pub(super) fn set_lines(&mut self, order: &LinesOrder) -> Result<Vec<Event>, Refusal> {
-        let readers = self.line_readers(&order.group);
         let keyed = |(lines, copies): &(SealedLines, KeyCopies)| {
             if codec::encode(lines).len() > LINES_BYTES_MAX + LINE_FILES_MAX * 2 * NAME_BYTES_MAX {
                 return Err(Refusal::Malformed("the lines of a group".to_owned()));
             }
             let mut checked = self.checked_copies(&order.group, &(lines.key, copies.clone()))?;
             checked.servers.clone_from(&copies.servers);
-            checked.servers.retain(|node, _| readers.contains(node));
+            checked.servers.retain(|node, _| self.members.contains_key(node));
             Ok((lines.key, checked))
         };
         let key = order.lines.as_ref().map(keyed).transpose()?;

@@ -14,11 +14,11 @@ use crate::text::shorten;
 /// Comparison of a new server with its group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Parity {
-    /// It has everything.
+    /// The server has everything.
     Equal,
     /// A person lets it serve as it is.
     Waived,
-    /// It must wait.
+    /// The server must wait.
     Lacks(Lack),
 }
 
@@ -26,9 +26,9 @@ pub enum Parity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Lack {
-    /// It has not been compared yet.
+    /// The server has not been compared yet.
     Comparison,
-    /// Its files differ from the group's own lines.
+    /// The server's files differ from the group's own lines.
     Lines,
     /// The other servers share the storage at this place.
     Storage(String),

@@ -1,6 +1,7 @@
 //! Tests of the settings in the log.
 
 mod builds;
+mod lines;
 
 use std::collections::BTreeMap;
 

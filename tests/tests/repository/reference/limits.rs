@@ -40,6 +40,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
     ]),
     ("The visit", &[
         ("protocol/src/limits.rs", "PAGES_MAX", Count, "pages in `[ready] pages`"),
+        ("protocol/src/baton_toml/intended.rs", "INTENDED_MAX", Count, "entries of `[ready] intended`"),
         ("protocol/src/limits.rs", "PAGE_BYTES_MAX", Bytes, "length of a page's path"),
         ("protocol/src/agent/visit/mod.rs", "NEW_ANSWERS_WITHIN", Seconds, "wait for a page of the new release"),
         ("node/service/src/visit/mod.rs", "BODY_BYTES_MAX", Bytes, "part of a page that is read"),
@@ -47,7 +48,13 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("node/service/src/visit/mod.rs", "FILES_MAX", Count, "style sheets and scripts that are asked for"),
         ("node/service/src/visit/mod.rs", "IMAGES_MAX", Count, "images that are asked for"),
     ]),
+    ("Preparing servers", &[
+        ("protocol/src/fleet/settings/lines.rs", "LINE_FILES_MAX", Count, "files of `--lines`"),
+        ("protocol/src/fleet/settings/lines.rs", "LINES_BYTES_MAX", Bytes, "size of these files together"),
+        ("node/provision/src/preparation/turn.rs", "WAITS_AT_MOST", Seconds, "wait for a busy apt, or for an earlier command"),
+    ]),
     ("What baton keeps", &[
+        ("protocol/src/agent/routes.rs", "ROUTES_MAX", Count, "routes of a group whose past is known"),
         ("protocol/src/fleet/group.rs", "RETURNABLE_MAX", Count, "earlier releases of a group on each server, besides the present one, while the disk has room"),
         ("protocol/src/artifact/portion.rs", "QUOTA_BYTES", Bytes, "chunks that a server takes before their release is announced"),
         ("protocol/src/node/portions.rs", "KEPT_FOR", Seconds, "time for which these chunks wait for their release"),

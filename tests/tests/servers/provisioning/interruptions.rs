@@ -2,7 +2,7 @@
 
 use baton_tests::lab::laptop::LAPTOP;
 
-use super::{await_no_problem, bare, deploy};
+use super::{bare, deploy};
 use crate::groups::typed;
 
 const CREATE: &str = "baton group create shop --kind php --servers web1 --port 8000 --balancer web1 --domain shop.example --lines ~/lines --yes";
@@ -44,7 +44,9 @@ fn a_repeat_finishes_after_a_kill_at_each_step_and_beside_a_busy_apt() {
         web1.output("test ! -e /usr/sbin/nginx || install /root/killer /usr/local/sbin/nginx");
         said.trim_end().ends_with("exit 0")
     });
-    let killed = web1.output("test -e /root/halfway && cat /root/killed && rm /usr/local/sbin/*");
+    let killed = web1.output(
+        "test -e /root/halfway && cat /root/killed && sed -i s/kill.-9/true/ /usr/local/sbin/*",
+    );
     println!("{attempts:?} attempts, killed after:\n{killed}");
     assert!(
         attempts.is_some_and(|attempts| attempts <= killed.lines().count() + 2)
@@ -58,8 +60,14 @@ fn a_repeat_finishes_after_a_kill_at_each_step_and_beside_a_busy_apt() {
     assert_eq!(lab[LAPTOP].output("curl -sSf https://shop.example/"), "7M");
     assert!(!typed(&lab, CREATE, 0).contains("baton will"));
 
+    // baton's own files have this directive in both sites, until they give way.
+    typed(
+        &lab,
+        "mkdir ~/lines/{site,domain} && echo 'underscores_in_headers off;' | tee ~/lines/{site,domain}/own.conf && baton group set shop --lines ~/lines --yes",
+        0,
+    );
     web1.output("rm /etc/nginx/conf.d/baton-site@shop.conf");
     assert!(typed(&lab, "baton doctor", 4).contains("server prepare -g shop"));
     typed(&lab, "baton --ssh dev@web1 server prepare -g shop --yes", 0);
-    await_no_problem(&lab);
+    assert!(!typed(&lab, "baton doctor; true", 0).contains("missing or changed"));
 }

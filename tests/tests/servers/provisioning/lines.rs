@@ -4,7 +4,6 @@ use baton_tests::lab::laptop::LAPTOP;
 
 use super::{bare, deploy};
 use crate::groups::typed;
-use crate::shop::within;
 
 const LINES: &str = r#"set -e; mkdir -p ~/lines/site ~/lines/domain admin private; cd ~/lines
 echo 'ann:{PLAIN}open-sesame' | tee site/passwords >domain/passwords
@@ -59,10 +58,7 @@ fn a_password_holds_on_an_added_server_and_on_the_successor_of_a_dead_balancer()
 
     lab["lb1"].cut_power();
     lab.lead("shop.example", &["lb2"]);
-    within(90, "the silence of lb1", || {
-        typed(&lab, "baton server list -o json | jq '.[] | select(.name == \"lb1\").connected'", 0)
-            .contains("false")
-    });
+    lab["web1"].wait_for("baton status | grep '4, 3 connected'");
     let replaced = typed(&lab, &format!("baton server replace lb1 dev@lb2 --yes {accept}"), 0);
     assert!(replaced.contains("[notifications.chat]"), "{replaced}");
     laptop.wait_for("grep -q 'lb2 401' /root/answers && grep -q 'web3 401' /root/answers");

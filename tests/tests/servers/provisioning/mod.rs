@@ -32,9 +32,3 @@ fn deploy(lab: &Lab, group: &str) {
         0,
     );
 }
-
-fn await_no_problem(lab: &Lab) {
-    crate::shop::within(90, "no problem", || {
-        typed(lab, "sleep 1; baton status", 0).starts_with("All is well")
-    });
-}

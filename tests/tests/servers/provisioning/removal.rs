@@ -2,7 +2,7 @@
 
 use baton_tests::lab::laptop::LAPTOP;
 
-use super::{await_no_problem, bare, deploy};
+use super::{bare, deploy};
 use crate::groups::typed;
 
 /// Lists the paths with the name of the group, its service or its domain, and the settings that mention it.
@@ -10,11 +10,11 @@ const TRACES: &str = "find /etc /var -xdev -path '*shop*' -prune -print; grep -r
 
 #[test]
 fn nothing_is_left_of_a_removed_group_but_what_the_command_lists() {
-    let Some(lab) = bare(&["web1", "lb1"], "lb1") else { return };
+    let Some(lab) = bare(&["web1", "web2", "lb1"], "lb1") else { return };
     let (laptop, web1, lb1) = (&lab[LAPTOP], &lab["web1"], &lab["lb1"]);
     typed(
         &lab,
-        "baton init acme --with dev@web1 --witness dev@lb1 && baton group create blog --kind static --servers web1 --port 8001 --yes",
+        "baton init acme --with dev@web1,dev@web2 --witness dev@lb1 && baton group create blog --kind static --servers web1 --port 8001 --yes",
         0,
     );
     typed(
@@ -41,7 +41,7 @@ fn nothing_is_left_of_a_removed_group_but_what_the_command_lists() {
     let finish =
         said.lines().find_map(|line| line.strip_prefix("to finish: ")).expect(&said).to_owned();
     said += &typed(&lab, &finish, 0);
-    await_no_problem(&lab);
+    web1.wait_for("baton status | grep '^All is well'");
     for server in [web1, lb1] {
         let traces = server.output(TRACES);
         let unlisted = Vec::from_iter(traces.lines().filter(|path| !said.contains(path)));
