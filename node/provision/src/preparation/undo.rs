@@ -146,6 +146,9 @@ impl Undo<'_> {
             return Ok(true);
         }
         Grant::withdraw(group)?;
+        for ending in ["lock", "running", "done", "failed"] {
+            delete(&self.config.run_dir.join(format!("{group}+balancer.{ending}")))?;
+        }
         let site = mandate
             .and_then(|mandate| mandate.site)
             .map_or_else(|| Survey::of_package(group).file, |site| site.file);

@@ -72,7 +72,7 @@ fn a_broken_staging_group_holds_up_no_rollout_of_production_and_can_be_removed()
     assert_eq!(lab["web1"].output("cat /srv/shop-staging/uploads/photo").trim(), "kept");
     assert_version(&lab, "v43");
     lab["web1"].wait_for("baton status | grep 'staging was removed: delete .groups.staging.'");
-    lab["web2"].wait_for("baton status | grep 'All is well'");
+    lab["web2"].wait_for("baton status >said; grep '^1 problem' said && grep 'web1: the group staging was removed' said");
 
     // web1 still has the group in its node.toml.
     baton(&lab, "group set staging --jobs off --min-healthy 1s", 0);
