@@ -1,7 +1,7 @@
 //! Whether a route that has worked, and now only fails, speaks against a release. `docs/decisions/0022-routes.md` gives the reasons.
 
 use super::history::{KNOWN_FROM, Route, RouteHistory};
-use super::streak::{Sample, Tally};
+use super::streak::{Record, Sample, Tally};
 use crate::coordinator::errors::history::{RequestHistory, Second};
 use crate::coordinator::errors::statistics::Certainty;
 use crate::coordinator::errors::symptom::Symptom;
@@ -145,7 +145,15 @@ impl RouteComparison<'_> {
         let old = self.previous.and_then(|previous| route.with(previous)).filter(|_| is_fair);
         let streak = Vec::from_iter(own.streak(self.from));
         let (first, last) = (streak.last()?, streak.first()?);
-        if before.served < KNOWN_FROM || old.is_some_and(|old| old.fails_alike(first.at)) {
+        let is_alone = self
+            .previous
+            .and_then(|previous| self.history.last_second(previous))
+            .is_none_or(|left| left + AROUND < last.at);
+        // A single failure just before the previous release has left may be chance, and no success can follow it.
+        let is_shared = |old: &Record| {
+            old.fails_alike(first.at) && (!is_alone || old.streak(0).nth(1).is_some())
+        };
+        if before.served < KNOWN_FROM || old.is_some_and(is_shared) {
             return None;
         }
         let failed = own.tally_since(first.at).failed;
@@ -172,10 +180,6 @@ impl RouteComparison<'_> {
         } else {
             length
         };
-        let is_alone = self
-            .previous
-            .and_then(|previous| self.history.last_second(previous))
-            .is_none_or(|left| left + AROUND < last.at);
         // The hangs of a cold instance can only raise a doubt.
         let case = Case::of(length, chance(length.max(1), floor), successes, is_alone);
         (case.certainty > Certainty::Alike).then(|| BrokenRoute {
