@@ -6,7 +6,8 @@ use super::{assert_version, baton, build, deploy, prober, start};
 
 /// Deploys a release that fails in this way, and returns the output.
 fn fail(lab: &Lab, mode: &str) -> String {
-    build(lab, mode, "deadline = '4s'\n");
+    // After a crash, baton waits up to 5 s for the journal of a busy machine.
+    build(lab, mode, if mode == "crash" { "deadline = '15s'\n" } else { "deadline = '4s'\n" });
     lab["web1"].put_file("/root/build/MODE", mode);
     baton(lab, &format!("deploy ./build -g web --version {mode}"), 3).stdout
 }
