@@ -119,7 +119,10 @@ impl Undo<'_> {
             {
                 delete(&pool)?;
             } else {
-                replace(&pool, &pool_with_include(group, &text, false)).map_err(at(&pool))?;
+                // A file that is not in UTF-8 stays byte for byte.
+                if let Ok(whole) = fs::read_to_string(&pool) {
+                    replace(&pool, &pool_with_include(group, &whole, false)).map_err(at(&pool))?;
+                }
                 self.keep(&pool);
             }
         }
