@@ -107,6 +107,9 @@ pub fn options_for(mutant: Mutant) -> Options {
         | Mutant::VariablesByAnyOperator => {
             return Options { hosts: 5, settings: true, ..Options::default() };
         }
+        Mutant::PortMovedInUse | Mutant::LeavesUndrained => {
+            return Options { hosts: 5, documents: true, ..Options::default() };
+        }
         Mutant::PortionByAnybody | Mutant::QuotaIgnored => {
             return Options { hosts: 5, portions: true, ..Options::default() };
         }
@@ -121,7 +124,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 105] = [
+pub const MUTANTS: [Mutant; 107] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -218,6 +221,8 @@ pub const MUTANTS: [Mutant; 105] = [
     Mutant::StaleSettingsStay,
     Mutant::SecretForAnyMember,
     Mutant::UnequalServerStarts,
+    Mutant::PortMovedInUse,
+    Mutant::LeavesUndrained,
     Mutant::VariablesByAnyOperator,
     Mutant::VisitIgnored,
     Mutant::SharedPageBlamed,

@@ -45,6 +45,9 @@ struct Args {
     /// Change a secret of the group during the faults.
     #[arg(long, global = true, conflicts_with = "upgrades")]
     settings: bool,
+    /// Change the ports of the group during the faults, and take a server out of it.
+    #[arg(long, global = true, conflicts_with_all = ["upgrades", "site", "settings", "churn"])]
+    documents: bool,
     /// Let servers come and go, behind a balancer. Odd seeds have no operators.
     #[arg(long, global = true, conflicts_with_all = ["upgrades", "site"])]
     churn: bool,
@@ -166,6 +169,7 @@ fn main() -> anyhow::Result<()> {
         jobs: args.jobs,
         site: args.site,
         settings: args.settings,
+        documents: args.documents,
         churn: args.churn,
         portions: args.portions,
         ..Options::default()
@@ -401,6 +405,7 @@ fn mutants(
                 upgrades,
                 site: options.site || best.site,
                 settings: options.settings || best.settings,
+                documents: options.documents || best.documents,
                 ..options.clone()
             },
         };

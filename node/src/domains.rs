@@ -32,6 +32,9 @@ const RENEWED_WITHIN: Duration = Duration::from_secs(1);
 /// Time for which certificates wait until the other balancers are known.
 const OTHERS_KNOWN_WITHIN: Duration = Duration::from_secs(15);
 
+/// Time for the site of another group to give up a domain.
+const MOVES_WITHIN: Duration = Duration::from_secs(30);
+
 /// Starts the loop on a thread of its own, because it waits for locks and for certbot.
 pub(crate) fn start(node: NodeHandle) -> std::io::Result<()> {
     let of_nginx = node.balancer.groups().filter(|(_, kind)| *kind == BalancerKind::Nginx);
@@ -93,6 +96,8 @@ struct Front {
     keeper: Keeper,
     /// Time since which the site has a grant, and the other balancers are not all known.
     lacks_others_since: Option<Instant>,
+    /// Time of the last change of the site.
+    changed_at: Instant,
     /// Last order that the keeper knows of.
     asked_at: LogIndex,
     /// Last attempt to find each other balancer: the time, its addresses, and those at which its key has answered.
@@ -109,6 +114,7 @@ impl Front {
             group: group.clone(),
             keeper,
             lacks_others_since: None,
+            changed_at: Instant::now(),
             asked_at: LogIndex::default(),
             proofs: BTreeMap::new(),
             empty: None,
@@ -198,6 +204,9 @@ impl Front {
     ) -> Result<BTreeMap<Domain, Option<CertificateState>>, String> {
         let grant = Grant::load(&self.group)?;
         let is_changed = self.follow(node, grant.as_ref(), wish).await?;
+        if is_changed {
+            self.changed_at = Instant::now();
+        }
         // This loop stands still while certbot runs. A site without the other balancers would refuse their challenges for that long.
         let knows_others = wish.is_some() && self.proofs.values().all(|(.., at)| !at.is_empty());
         let since = self.lacks_others_since.unwrap_or_else(Instant::now);
@@ -208,7 +217,10 @@ impl Front {
             grant.iter().flat_map(|grant| grant.domains.names.iter().map(move |it| (grant, it)))
         {
             // nginx loads a new site first.
-            let state = match is_changed || awaits_others {
+            let is_moving = Grant::of_others(&self.group)
+                .iter()
+                .any(|other| other.is_serving(domain) && self.changed_at.elapsed() < MOVES_WITHIN);
+            let state = match is_changed || awaits_others || is_moving {
                 true => None,
                 false => self.keeper.step(grant, domain).await?,
             };
@@ -239,13 +251,33 @@ impl Front {
                 };
                 let empty =
                     Site { others, ..self.empty.get_or_insert_with(|| Site::empty(grant)).clone() };
-                let served = |it: &Site| it.domains.iter().filter(|(_, it)| it.is_some()).count();
+                let served = |it: &Site| {
+                    it.domains
+                        .iter()
+                        .filter(|(domain, it)| it.is_some() && grant.domains.names.contains(domain))
+                        .count()
+                };
                 if served(&empty.clone().following(&group, grant))
                     < before.as_ref().map_or(0, served)
                 {
                     tokio::time::sleep(RENEWED_WITHIN).await;
                 }
-                Some(empty.following(&group, grant))
+                // A domain that moves stays until the site of its new group has it.
+                let is_on_its_way = |domain: &Domain| {
+                    !grant.domains.names.contains(domain)
+                        && Grant::of_others(&group).iter().any(|other| {
+                            other.domains.names.contains(domain) && !other.is_serving(domain)
+                        })
+                };
+                let mut site = empty.following(&group, grant);
+                site.domains.extend(
+                    before
+                        .iter()
+                        .flat_map(|it| &it.domains)
+                        .filter(|(domain, _)| is_on_its_way(domain))
+                        .cloned(),
+                );
+                Some(site)
             }
             None => before.clone().map(|it| Site { domains: Vec::new(), behind: None, ..it }),
         };

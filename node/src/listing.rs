@@ -6,10 +6,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::agent::listing::{
-    Applicant, Batch, List, Obstacle, next_list, with_second_port,
-};
+use baton_protocol::agent::listing::{Applicant, Batch, List, Obstacle, allowed_ports, next_list};
 use baton_protocol::agent::reach::Claim;
+use baton_protocol::fleet::group::Ports;
 use baton_protocol::id::{GroupName, NodeId, NodeName};
 use baton_protocol::membership::Address;
 use baton_protocol::time::Instant;
@@ -102,7 +101,7 @@ impl Keeper {
             let (mut members, group) =
                 (Applicant::all(this.fleet(), &name, &list)?, this.fleet().groups().get(&name)?);
             members.retain(|it| group.behind().is_none() || it.node == this.id());
-            let ports = with_second_port(this.fleet(), this.id(), &name, ports);
+            let ports = allowed_ports(this.fleet(), this.id(), &name, (&list, &ports));
             let is_shared = group.shared_watchers().any(|it| it != this.id());
             this.agent().has_current_log().then_some((members, ports, is_shared))
         });
@@ -117,7 +116,7 @@ impl Keeper {
         if !node.balancer.follows {
             return Ok(());
         }
-        self.choose(&mut members, &seen).await;
+        self.choose(&mut members, &seen, &ports).await;
         let proven = self.prove(&members, &seen.list).await;
         let (next, obstacles) = next_list((&seen.list, &ports), &members, &proven);
         let is_due = self.batch.is_due(clock::now(), &seen.list, &next);
@@ -155,13 +154,13 @@ impl Keeper {
     }
 
     /// Gives each member that has several addresses the one at which this node reaches it.
-    async fn choose(&mut self, members: &mut [Applicant], mandate: &Mandate) {
+    async fn choose(&mut self, members: &mut [Applicant], mandate: &Mandate, ports: &[Ports]) {
         let (now, mut earlier) = (clock::now(), std::mem::take(&mut self.choices));
         let claim = if mandate.is_shared { Claim::Yields } else { Claim::Stays };
         // A member that cannot get into the list is not to make this node connect anywhere.
         let may_be_listed = |it: &Applicant| {
             (it.is_admitted || it.listed(&mandate.list).is_some())
-                && mandate.ports.iter().any(|known| known.service == it.ports.service)
+                && ports.iter().any(|known| known.service == it.ports.service)
         };
         let attempts = members
             .iter_mut()

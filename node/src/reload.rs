@@ -69,18 +69,27 @@ impl Reloader {
         while log.changed().await.is_ok() {
             tokio::time::sleep(LOOK_EVERY).await;
             let known = sources.clone();
-            // An old state of the log may lack a group whose service runs.
-            let seen = self.node.look(move |this, _| {
-                let fleet = Some(this.fleet()).filter(|_| this.agent().has_current_log())?;
+            let seen = self.node.look(move |this, now| {
                 let is_member = |name: &_| {
-                    fleet.groups().get(name).is_some_and(|it| it.members.contains_key(&this.id()))
+                    this.fleet()
+                        .groups()
+                        .get(name)
+                        .is_some_and(|it| it.members.contains_key(&this.id()))
                 };
-                Some(known.accepted(
-                    fleet.definitions_for(this.id(), |it| known.has_table(it))?,
-                    is_member,
-                ))
+                let definitions = this.definitions(now, |it| known.has_table(it))?;
+                Some((known.accepted(definitions, is_member), this.has_moving_slots()))
             });
-            let Some(definitions) = seen.await.flatten() else { continue };
+            let Some((definitions, is_moving)) = seen.await.flatten() else { continue };
+            if is_moving {
+                log.mark_changed(); // a slot gets free without an entry in the log
+                // No daemon would start with a copy that lacks a slot in use.
+                let mut next = Config::clone(&self.present);
+                next.sources.definitions.clone_from(&definitions);
+                next.groups = next.sources.resolve(data_dir);
+                if !matches!(lost_slot(&next, &self.node.store()), Ok(None)) {
+                    continue;
+                }
+            }
             let stored = match definitions == sources.definitions {
                 true => Ok(()),
                 false => sources

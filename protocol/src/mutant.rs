@@ -198,6 +198,10 @@ pub enum Mutant {
     SecretForAnyMember,
     /// A new server starts although it lacks the group's own lines.
     UnequalServerStarts,
+    /// A slot changes its port while it has users.
+    PortMovedInUse,
+    /// A server that the document has lost stops its service without a turn.
+    LeavesUndrained,
     /// An operator who may not release a service sets its variables.
     VariablesByAnyOperator,
     /// A key that may only deploy promotes its rollout whatever that waits for.

@@ -114,7 +114,9 @@ impl Command {
             | Self::Import(_)
             | Self::Env(env::Command::Import { .. })
             | Self::Server(server::Arguments { command: Some(server::Command::Add(_)) })
-            | Self::Group(group::Command::Create(_) | group::Command::Remove(_))
+            | Self::Group(
+                group::Command::Create(_) | group::Command::Apply(_) | group::Command::Remove(_),
+            )
             | Self::Adopt(_)
             | Self::Upgrade(_)
             | Self::Doctor

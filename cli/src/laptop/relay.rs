@@ -117,6 +117,13 @@ impl Relay {
         self
     }
 
+    /// Returns the command with a further option, if there is one.
+    pub fn with_further(mut self, option: Option<String>) -> Self {
+        let end = self.words.iter().position(|word| word == "--").unwrap_or(self.words.len());
+        self.words.splice(end..end, option.map(Into::into));
+        self
+    }
+
     pub fn with_input(self, input: Feed) -> Self {
         Self { input, ..self }
     }

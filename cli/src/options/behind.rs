@@ -2,14 +2,13 @@
 
 use baton_api::exit::Failed;
 use baton_protocol::behind::{Behind, HEALTH_PATH, Network};
-
-/// Port of the own nginx, unless a person names another.
-const FRONT_PORT: u16 = 80;
+use baton_protocol::fleet::document::FRONT_PORT;
+use baton_protocol::fleet::document::values::Spelled as _;
 
 /// Options for a group whose users come through a balancer that baton cannot read.
 #[derive(Debug, Default, clap::Args)]
 pub struct BehindOptions {
-    /// Addresses or networks from which a cloud's balancer, Caddy or the like connects, separated by commas. Each server then gets its own nginx in
+    /// Addresses or networks from which a cloud's balancer, Caddy or the like connects, separated by commas, or none. Each server then gets its own nginx in
     /// front of two slots, and that balancer sees no deployment.
     #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_network)]
     behind: Vec<Typed>,
@@ -23,10 +22,7 @@ pub struct BehindOptions {
 struct Typed(Option<Network>);
 
 fn parse_network(text: &str) -> Result<Typed, String> {
-    match text.trim_matches([' ', '\t']) {
-        none if none.eq_ignore_ascii_case("none") => Ok(Typed(None)),
-        network => network.parse().map(|it| Typed(Some(it))),
-    }
+    Network::read_or_none(text).map(Typed)
 }
 
 impl BehindOptions {

@@ -1,21 +1,19 @@
-//! Options `--domain` and `--certificate`, and the preparation of the balancers for them.
+//! Options `--domain` and `--certificate`.
 
 use std::path::PathBuf;
 
 use baton_api::exit::Failed;
-use baton_api::view::Status;
 use baton_balancer::domains::certificate::{Bundle, FILE_BYTES_MAX};
 use baton_files::saved;
 use baton_protocol::domain::Domain;
+use baton_protocol::fleet::document::Document;
+use baton_protocol::fleet::document::values::Spelled as _;
 use baton_protocol::fleet::settings::definition::Domains;
-use baton_protocol::id::{GroupName, NodeName};
-use baton_protocol::level::Level;
-use baton_provision::preparation::front::Front;
+use baton_protocol::id::GroupName;
 
 use crate::options::shared::Shared;
-use crate::provision::preparation::{self, Server};
-use crate::ssh::mesh::{Mesh, Step};
-use crate::terminal::output::tell_line;
+use crate::provision::preparation;
+use crate::ssh::mesh::Step;
 
 /// Word that takes the domains or the certificate from a group.
 const NONE: &str = "none";
@@ -27,6 +25,19 @@ pub struct DomainOptions {
     /// and the other commands replace them.
     #[arg(long = "domain", alias = "domains", value_name = "DOMAIN", value_delimiter = ',', value_parser = parse_domain)]
     domains: Vec<Typed>,
+    #[command(flatten)]
+    pub files: SiteFiles,
+}
+
+impl From<SiteFiles> for DomainOptions {
+    fn from(files: SiteFiles) -> Self {
+        Self { domains: Vec::new(), files }
+    }
+}
+
+/// Options for the parts of a site that may be secret, and so are not in a group's document.
+#[derive(Debug, Default, clap::Args)]
+pub struct SiteFiles {
     /// Files in PEM with a certificate of your own, its chain and its key, separated by commas; or none, to let certbot get certificates.
     #[arg(long, value_name = "FILE", value_delimiter = ',')]
     certificate: Vec<PathBuf>,
@@ -38,19 +49,8 @@ pub struct DomainOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Typed(Option<Domain>);
 
-/// Reads a domain also as a browser shows it: `https://Bücher.example/`.
 fn parse_domain(text: &str) -> Result<Typed, String> {
-    let small = text.trim_matches([' ', '\t']).to_lowercase();
-    if small == NONE {
-        return Ok(Typed(None));
-    }
-    let name =
-        ["https://", "http://"].iter().find_map(|it| small.strip_prefix(it)).unwrap_or(&small);
-    let name = name.strip_suffix('/').unwrap_or(name);
-    let name = name.strip_suffix('.').unwrap_or(name);
-    let in_ascii =
-        url::Host::parse(name).ok().filter(|_| !name.is_ascii()).map(|it| it.to_string());
-    in_ascii.as_deref().unwrap_or(name).parse().map(|it| Typed(Some(it)))
+    Domain::read_or_none(text).map(Typed)
 }
 
 /// Effect of `--domain` on the present domains.
@@ -63,7 +63,7 @@ pub enum Merge {
 impl DomainOptions {
     /// Returns whether `--domain` or `--certificate` is given.
     pub fn are_given(&self) -> bool {
-        !self.domains.is_empty() || !self.certificate.is_empty()
+        !self.domains.is_empty() || !self.files.certificate.is_empty()
     }
 
     /// Returns the domains that a group is to have; `None` if no option is given.
@@ -82,7 +82,7 @@ impl DomainOptions {
         if names.is_empty() && self.names_files() {
             return Err(Failed::refused("a certificate needs a domain: add --domain"));
         }
-        let is_own = if self.certificate.is_empty() {
+        let is_own = if self.files.certificate.is_empty() {
             before.has_own_certificate
         } else {
             self.names_files()
@@ -93,7 +93,7 @@ impl DomainOptions {
     }
 
     fn names_files(&self) -> bool {
-        self.certificate.iter().any(|it| !it.as_os_str().eq_ignore_ascii_case(NONE))
+        self.files.certificate.iter().any(|it| !it.as_os_str().eq_ignore_ascii_case(NONE))
     }
 
     /// Reads the files of `--certificate`.
@@ -112,89 +112,18 @@ impl DomainOptions {
                 .map(|it| it + "\n")
                 .map_err(|error| format!("{}: {error}", path.display()))
         };
-        let text = self.certificate.iter().map(read).collect::<Result<String, _>>();
+        let text = self.files.certificate.iter().map(read).collect::<Result<String, _>>();
         text.and_then(|it| Bundle::of(&it))
             .map(Some)
             .map_err(|why| Failed::refused(format!("--certificate: {why}")))
     }
 
-    /// Logs in to the balancers whose site is to change: the `new` ones, and with any option all that the group has.
-    pub async fn balancers(
-        &self,
-        (shared, mesh): (&Shared, &Mesh),
-        status: &Status,
-        (group, new): (&GroupName, &[NodeName]),
-        merge: Merge,
-    ) -> Result<Option<(Front, Vec<Server>)>, Failed> {
-        let view = status.group(group);
-        let before = view.map(|it| it.settings.clone()).unwrap_or_default();
-        let domains = match self.applied_to(&before.domains, merge)? {
-            Some(domains) => domains,
-            None if (new.is_empty() && !self.lines.is_given())
-                || before.domains.names.is_empty() =>
-            {
-                return Ok(None);
-            }
-            None => before.domains.clone(),
-        };
-        // The mesh would refuse this, but only after the servers have been changed.
-        if status.level.as_ref().is_none_or(|it| Level(it.mesh) < Level::FIFTH) {
-            return Err(Failed::refused(
-                "--domain needs the features of baton 0.5 (level 5). Once all servers have that version: baton level raise",
-            ));
+    /// Refuses `--certificate` where a group's file says otherwise.
+    pub fn check_beside(&self, document: &Document) -> Result<(), Failed> {
+        match self.files.certificate.is_empty() || self.names_files() == document.own_certificate {
+            true => Ok(()),
+            false => Err(Failed::refused("--certificate does not fit own_certificate in the file")),
         }
-        let mut names = Vec::from_iter(new.iter().map(NodeName::to_string));
-        let unnamed = view
-            .iter()
-            .flat_map(|it| &it.watchers)
-            .filter(|it| !before.balancers.contains(*it) && !names.contains(it));
-        let unnamed = Vec::from_iter(unnamed.map(String::as_str)).join(",");
-        if !domains.names.is_empty()
-            && (!unnamed.is_empty() || names.is_empty() && before.balancers.is_empty())
-        {
-            let named = if unnamed.is_empty() { "SERVER" } else { &unnamed };
-            return Err(Failed::refused(format!(
-                "a domain needs each balancer of {group} by its name: baton group create {group} --balancer {named} --domain {}",
-                domains.in_words().replace(' ', "")
-            )));
-        }
-        let is_off = |name: &String| view.is_some_and(|it| it.front.off.contains(name));
-        let (off, others): (Vec<_>, Vec<_>) = before.balancers.iter().cloned().partition(is_off);
-        if self.are_given() || self.lines.is_given() {
-            off.iter().for_each(|it| {
-                tell_line(&format!("warning: {it} is off. Repeat this command when it is back"))
-            });
-            names.extend(others.iter().cloned());
-        }
-        names.sort();
-        names.dedup();
-        let mut certificate = self.bundle()?;
-        if domains.has_own_certificate && certificate.is_none() && !new.is_empty() {
-            certificate = certificate_among(
-                shared,
-                group,
-                others.iter().filter(|it| new.iter().all(|new| new.as_str() != *it)),
-            )
-            .await;
-        }
-        let groups = Some(status.groups.iter().filter_map(|it| it.name.parse().ok()).collect());
-        let (nodes, mut servers) = (mesh.nodes().await?, Vec::new());
-        for name in names {
-            if nodes.iter().all(|it| it.name != name) {
-                return Err(Failed::refused(format!(
-                    "there is no server {name}; to list them: baton server list"
-                )));
-            }
-            let access = preparation::enter(shared, &name).await.map_err(|failed| Failed {
-                message: format!(
-                    "{}\nIf it is dead: baton server off {name}. Without ssh, run baton server prepare -g {group} --domain … on each balancer, and add --prepared here",
-                    failed.message
-                ),
-                ..failed
-            })?;
-            servers.push(Server { name, access, reloads: false });
-        }
-        Ok(Some((Front { domains, certificate, groups }, servers)))
     }
 }
 

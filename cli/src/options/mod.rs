@@ -1,6 +1,7 @@
 //! Options that several commands have, and the parsers of their values.
 
 pub mod behind;
+pub mod document;
 pub mod domain;
 pub mod group;
 pub mod lines;

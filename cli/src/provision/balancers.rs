@@ -1,11 +1,12 @@
 //! Last steps of a command that has named balancers or domains: each balancer takes the group, and gets its certificates.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use baton_api::caller::person;
 use baton_api::exit::Failed;
 use baton_api::settings::{BalancerSetup, DefinitionRequest};
-use baton_api::view::{CertificateView, NodeView};
+use baton_api::view::{CertificateView, GroupView, NodeView};
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::released_text;
 
@@ -85,6 +86,17 @@ pub async fn finish(
     }
     lines.extend(certificates.chunk_by(|a, b| a.domain == b.domain).flat_map(in_words));
     Ok(lines)
+}
+
+/// Returns those of the `named` balancers that do not have the group yet.
+pub fn missing(view: &GroupView, named: &BTreeSet<NodeName>) -> BTreeSet<NodeName> {
+    named
+        .iter()
+        .filter(|name| {
+            view.watchers.iter().chain(&view.front.off).all(|known| known != name.as_str())
+        })
+        .cloned()
+        .collect()
 }
 
 /// Describes the certificates of one domain.

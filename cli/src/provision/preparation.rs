@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_api::exit::Failed;
-use baton_api::view::Status;
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::fleet::settings::lines::Lines;
 use baton_protocol::id::{GroupName, NodeName};
@@ -49,7 +48,12 @@ impl Yes {
             .iter()
             .map(|hash| hash.trim().to_ascii_lowercase())
             .chain(own.map(Lines::hash));
-        Agreement { is_given: self.yes, seen: BTreeSet::new(), lines: hashes.collect() }
+        Agreement {
+            is_given: self.yes,
+            has_question: false,
+            seen: BTreeSet::new(),
+            lines: hashes.collect(),
+        }
     }
 }
 
@@ -59,7 +63,7 @@ pub struct Consent {
     #[command(flatten)]
     pub given: Yes,
     /// Log in to no server, because each has been prepared already, as by baton server prepare.
-    #[arg(long, conflicts_with = "yes")]
+    #[arg(long)]
     prepared: bool,
 }
 
@@ -127,28 +131,6 @@ pub async fn members(
     Ok(servers)
 }
 
-/// Returns the members of a group that a change of its lines must reach. A silent one gets a problem once it is back.
-pub async fn present_members(
-    mesh: &Mesh,
-    status: &Status,
-    group: &GroupName,
-) -> Result<Vec<NodeName>, Failed> {
-    let members = mesh
-        .nodes()
-        .await?
-        .into_iter()
-        .filter(|node| node.groups.iter().any(|name| name == group.as_str()));
-    let (silent, present): (Vec<_>, Vec<_>) =
-        members.partition(|node| super::lines::is_silent(status, &node.name));
-    silent.iter().for_each(|node| {
-        tell_line(&format!(
-            "warning: {} is silent, and keeps its lines. Repeat this command when it is back",
-            node.name
-        ))
-    });
-    present.iter().map(|node| node.name.parse().map_err(Failed::error)).collect()
-}
-
 /// Asks a server what a group needs there.
 pub async fn model(shared: &Shared, group: &GroupName, server: &str) -> Result<Model, Failed> {
     enter(shared, server).await?.take(Step::Describe(group.clone())).await
@@ -158,6 +140,8 @@ pub async fn model(shared: &Shared, group: &GroupName, server: &str) -> Result<M
 #[derive(Clone)]
 pub struct Agreement {
     is_given: bool,
+    /// Whether the command has shown changes besides those to servers.
+    has_question: bool,
     /// Changes and notes that the person has read.
     seen: BTreeSet<String>,
     /// Hashes of the own lines that may be written. A stolen key could have put others into the mesh, and nginx reads them as root.
@@ -165,6 +149,16 @@ pub struct Agreement {
 }
 
 impl Agreement {
+    /// Returns the state in which a person is asked also if no server changes.
+    pub fn with_question(self) -> Self {
+        Self { has_question: true, ..self }
+    }
+
+    /// Returns the state for a later step of changes to which the person has agreed.
+    pub fn given(self) -> Self {
+        Self { is_given: true, ..self }
+    }
+
     /// Whether a person is there to answer.
     pub fn can_ask(&self) -> bool {
         !self.is_given && std::io::stdin().is_terminal()
@@ -230,10 +224,17 @@ impl Agreement {
                 "no server was prepared, because --yes alone writes no lines from the mesh. If those above are yours, add{accept}"
             )));
         }
-        if !self.is_given && plans.iter().any(|(_, plan)| !plan.changes.is_empty()) {
+        if !self.is_given
+            && (self.has_question || plans.iter().any(|(_, plan)| !plan.changes.is_empty()))
+        {
             if !is_affirmed("Make these changes?") {
                 return Err(Failed::refused(format!(
-                    "no server was prepared. To agree in a script, add --yes{}",
+                    "{}. To agree in a script, add --yes{}",
+                    if self.has_question {
+                        "nothing was changed"
+                    } else {
+                        "no server was prepared"
+                    },
                     accept.unwrap_or_default()
                 )));
             }

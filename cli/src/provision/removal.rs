@@ -1,4 +1,4 @@
-//! Last step for a removed group on each of its servers: what baton has made there goes.
+//! Last step on a server whose group is removed, or that has lost a role in it: what baton has made there goes.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,7 +9,7 @@ use baton_api::fix::Fix;
 use baton_api::view::Status;
 use baton_files::paths::DATA_DIR;
 use baton_protocol::id::GroupName;
-use baton_provision::preparation::undo::{Kept, undo};
+use baton_provision::preparation::undo::{Kept, Staying, undo};
 
 use crate::laptop::relay;
 use crate::options::shared::Shared;
@@ -22,34 +22,65 @@ use crate::terminal::output::{Format, printable, tell_line};
 /// Time for the daemon to learn of the removal, and to start again without the group.
 const KNOWN_WITHIN: Duration = Duration::from_secs(20);
 
-/// Undoes the preparation of this server, once its own daemon knows that the group is gone.
-pub async fn undo_here(shared: &Shared, group: &GroupName) -> Result<Kept, Failed> {
+/// Undoes the preparation of this server for each role that is not `wanted`, once its own daemon knows that the mesh no longer has that.
+pub async fn undo_here(
+    shared: &Shared,
+    group: &GroupName,
+    wanted: Staying,
+) -> Result<Kept, Failed> {
     if !is_system_node(shared) {
         return Err(Failed::refused(format!(
             "only root undoes a preparation, and only for the node in {DATA_DIR}"
         )));
     }
-    let began = Instant::now();
+    let (began, mut stays) = (Instant::now(), None);
     while shared.data_dir.join("mesh").exists() {
-        let is_gone = shared.client().status().await.and_then(|status| {
-            let left = status.uncleared.get(group.as_str());
-            match status.node.as_ref().filter(|_| status.leader.is_some()) {
-                _ if status.group(group).is_some() => Err(Failed::refused(format!(
-                    "the mesh has {group}. Remove it first: baton group remove {group}"
-                ))),
-                Some(own) if left.is_none_or(|left| !left.contains(own)) => Ok(()),
-                _ => Err(Failed::refused(format!(
-                    "the service of {group} is not known to have stopped here: baton status"
-                ))),
+        match roles_here(shared, group).await {
+            Ok(roles) => {
+                stays = roles.map(|roles| Staying {
+                    service: roles.service || wanted.service,
+                    front: roles.front || wanted.front,
+                    builds: roles.builds || wanted.builds,
+                });
+                break;
             }
-        });
-        match is_gone {
-            Ok(()) => break,
             Err(failed) if began.elapsed() > KNOWN_WITHIN => return Err(failed),
             Err(_) => tokio::time::sleep(LOOK_EVERY).await,
         }
     }
-    tokio::task::block_in_place(|| undo(group)).map_err(Failed::error)
+    if stays.is_some_and(|stays| stays.service && stays.front) {
+        return Err(Failed::refused(format!(
+            "the mesh has {group}. Remove it first: baton group remove {group}"
+        )));
+    }
+    tokio::task::block_in_place(|| undo(group, stays)).map_err(Failed::error)
+}
+
+/// Returns the roles that the mesh has for this server; `None` if the group is gone.
+pub async fn roles_here(shared: &Shared, group: &GroupName) -> Result<Option<Staying>, Failed> {
+    let (status, nodes) = (shared.client().status().await?, shared.client().nodes().await?);
+    let is_settled = |own: &&String| {
+        status.leader.is_some()
+            && status.uncleared.get(group.as_str()).is_none_or(|left| !left.contains(*own))
+    };
+    let own = status.node.as_ref().filter(is_settled);
+    let own = own.ok_or_else(|| {
+        Failed::refused(format!(
+            "the service of {group} is not known to have stopped here: baton status"
+        ))
+    })?;
+    let is_member = nodes
+        .iter()
+        .any(|node| node.name == *own && node.groups.iter().any(|name| name == group.as_str()));
+    Ok(status.group(group).map(|view| {
+        let (settings, service) =
+            (&view.settings, is_member || view.settings.servers.contains(own));
+        Staying {
+            service,
+            front: settings.balancers.contains(own) || (service && settings.behind.is_some()),
+            builds: settings.builder.as_ref() == Some(own),
+        }
+    }))
 }
 
 /// Whether this command has the node that owns the files of the system. One with another data directory has prepared nothing.
@@ -103,6 +134,9 @@ pub fn in_words(server: &str, kept: &Kept) -> String {
             .filter(|(_, all)| !all.is_empty())
             .map(|(what, all)| format!("\n  {what}: {}", all.join(", "))),
     );
+    if lines.is_empty() && kept.has_role {
+        return format!("{server} keeps only what its remaining role needs");
+    }
     format!(
         "{server} keeps{}",
         if lines.is_empty() { " nothing of the group".to_owned() } else { lines.concat() }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use baton_api::caller::person;
+use baton_api::document::DocumentRequest;
 use baton_api::exit::Failed;
 use baton_api::settings::LinesRequest;
 use baton_api::view::{NodeView, Status};
@@ -125,6 +126,10 @@ pub enum Step {
     StoreLines { group: GroupName, lines: Lines, dry_run: bool },
     /// Gives the setup of each server that answers.
     LocalSetups,
+    /// Gives the document of a group.
+    Document(GroupName),
+    /// Gives the effect of another one.
+    Preview(Box<DocumentRequest>),
 }
 
 impl Step {
@@ -152,6 +157,11 @@ impl Step {
             Self::LetDeploy(key, group) => {
                 json!(credential::let_deploy(&caller, key, &group).await?)
             }
+            Self::Document(group) => json!(caller.client.document(&group).await?),
+            Self::Preview(request) => {
+                let request = DocumentRequest { person: person(), ..*request };
+                json!(caller.client.replace_document(&request.document.name, &request).await?)
+            }
             Self::Complete => json!(complete(shared).await?),
             Self::Describe(group) => {
                 json!(block_in_place(|| Model::here(&group)).map_err(Failed::refused)?)
@@ -163,7 +173,9 @@ impl Step {
             Self::CancelBuild(upload) => {
                 baton_deploy::job::cancel(upload).await.map(|()| Value::Null)?
             }
-            Self::Undo(group) => json!(crate::provision::removal::undo_here(shared, &group).await?),
+            Self::Undo(group) => json!(
+                crate::provision::removal::undo_here(shared, &group, Default::default()).await?
+            ),
             Self::StoredLines(group) => json!(stored_lines(shared, &group).await?),
             Self::LinesHere(group) => json!(baton_host::line_files::here(&group)),
             Self::StoreLines { group, lines, dry_run } => caller

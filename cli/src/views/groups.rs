@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use std::collections::BTreeSet;
-
 use baton_api::settings::Effects;
 use baton_api::settings::SettingsView;
 use baton_api::view::{CertificateView, GroupView, local_time};
@@ -53,38 +51,12 @@ pub fn groups_table(groups: &[GroupView]) -> String {
     table(&head, &rows) + &groups.iter().map(policy_lines).collect::<String>()
 }
 
-/// Returns a line for each setting that the mesh has for a group.
+/// Names the settings of a group that are not in its document.
 pub fn settings_lines(settings: &SettingsView) -> String {
-    let joined =
-        |names: &BTreeSet<String>| Vec::from_iter(names.iter().map(String::as_str)).join(", ");
     let vars = Vec::from_iter(settings.vars.iter().map(|(name, value)| format!("{name}={value}")));
-    let port = |port: Option<u16>| port.map(|it| it.to_string()).unwrap_or_default();
-    let lines = [
-        ("servers", joined(&settings.servers)),
-        ("balancers", joined(&settings.balancers)),
-        ("domains", Vec::from_iter(settings.domains.names.iter().map(|it| it.as_str())).join(", ")),
-        (
-            "behind",
-            settings
-                .behind
-                .as_ref()
-                .map(|it| format!("{}, at port {}", it.in_words(), it.port))
-                .unwrap_or_default(),
-        ),
-        (
-            "own lines",
-            Vec::from_iter(settings.lines.iter().map(|part| format!("{part:?}").to_lowercase()))
-                .join(", "),
-        ),
-        ("builder", settings.builder.clone().unwrap_or_default()),
-        ("kind", settings.kind.map(|it| it.name().to_owned()).unwrap_or_default()),
-        ("port", port(settings.port)),
-        ("second port", port(settings.second_port)),
-        ("persist", joined(&settings.persist)),
-        ("disposable", joined(&settings.disposable)),
-        ("separate files", if settings.separate_files { "intended" } else { "" }.to_owned()),
-        ("vars", vars.join(", ")),
-    ];
+    let parts =
+        Vec::from_iter(settings.lines.iter().map(|part| format!("{part:?}").to_lowercase()));
+    let lines = [("own lines", parts.join(", ")), ("vars", vars.join(", "))];
     lines
         .iter()
         .filter(|(_, text)| !text.is_empty())

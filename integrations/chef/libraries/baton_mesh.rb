@@ -152,6 +152,39 @@ module BatonMesh
     end
   end
 
+  # A whole group: a hash, or the text that `baton group show` prints.
+  class Document
+    def initialize(document, name: nil, allow_removal: false)
+      @name = name
+      @text = document.is_a?(String) ? document : JSON.generate({ 'name' => name }.compact.merge(document.to_h.transform_keys(&:to_s)))
+      @consent = ['--yes', *('--allow-removal' if allow_removal)]
+    end
+
+    # Describes what `apply` would change, or returns nil.
+    def difference
+      return 'create the group' unless BatonMesh.configured?
+
+      plan = BatonMesh.call('group', 'apply', '--dry-run', '-', input: @text)
+      raise Error, "The document is that of #{plan['group']}, and not of #{@name}" unless plan['group'] == @name
+
+      keys = plan['differences'].map { |change| "#{change['key']} = #{change['after'] || 'none'}" }
+      ['apply the document', *keys].join(', ') if plan['changed']
+    end
+
+    def apply
+      BatonMesh.call('group', 'apply', '--prepared', *@consent, '-', input: @text)
+    end
+
+    # Returns whether this server has what its part in the group needs.
+    def prepared?
+      BatonMesh.configured? && !BatonMesh.call('server', 'prepare', '--file=-', '--dry-run', input: @text)['changed']
+    end
+
+    def prepare(keep_config:)
+      BatonMesh.call('server', 'prepare', '--file=-', *@consent, *('--keep-config' if keep_config), input: @text)
+    end
+  end
+
   # Variables of a group. Their values reach baton on its standard input, and appear in no message.
   class Env
     ESCAPES = { '\\' => '\\\\', '"' => '\\"', '$' => '\\$', "\n" => '\\n', "\r" => '\\r' }.freeze

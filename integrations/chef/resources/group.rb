@@ -8,6 +8,8 @@ cap = proc { |value| BatonMesh::Policy.cap(value) }
 duration = proc { |value| BatonMesh::Policy.duration(value) }
 
 property :group, String, name_property: true
+property :document, [Hash, String], desired_state: false
+property :allow_removal, [true, false], default: false, desired_state: false
 property :servers, Array
 property :balancers, Array
 property :port, Integer
@@ -47,8 +49,16 @@ load_current_value do |desired|
 end
 
 action :set do
-  converge_if_changed(*settings) do
-    given = settings.select { |setting| new_resource.property_is_set?(setting) }
-    BatonMesh::Policy.set(new_resource.group, given.to_h { |setting| [setting, new_resource.send(setting)] })
+  given = settings.select { |setting| new_resource.property_is_set?(setting) }
+  if new_resource.document
+    raise ArgumentError, "document has all settings: move #{(given - [:vars]).join(', ')} into it" if (given - [:vars]).any?
+
+    whole = BatonMesh::Document.new(new_resource.document, name: new_resource.group, allow_removal: new_resource.allow_removal)
+    whole.difference&.then { |difference| converge_by(difference) { whole.apply } }
+  end
+  if given.any? || !new_resource.document
+    converge_if_changed(*settings) do
+      BatonMesh::Policy.set(new_resource.group, given.to_h { |setting| [setting, new_resource.send(setting)] })
+    end
   end
 end

@@ -9,6 +9,8 @@ property :package_checksum, String
 property :version, String
 property :token, String, sensitive: true, desired_state: false
 property :config, Hash
+property :documents, Array, default: []
+property :allow_removal, [true, false], default: false
 
 action :join do
   if new_resource.package_source
@@ -56,4 +58,9 @@ action :join do
   end
 
   converge_by('join the mesh') { BatonMesh::Membership.join(new_resource.token) } unless BatonMesh::Membership.member?
+
+  new_resource.documents.each do |document|
+    group = BatonMesh::Document.new(document, allow_removal: new_resource.allow_removal)
+    converge_by('prepare this server for a group') { group.prepare(keep_config: !new_resource.config.nil?) } unless group.prepared?
+  end
 end

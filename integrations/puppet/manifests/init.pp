@@ -9,11 +9,17 @@
 #   Output of `baton token --group web`. Only a server that is no member yet needs it. A token for witnesses makes the server a witness.
 # @param config
 #   Whole content of `/etc/baton/node.toml`. Without it, Puppet leaves the file alone.
+# @param documents
+#   Groups, each as a hash or as the text of `baton group show`. The server gets what its part in each needs, such as Docker or nginx.
+# @param allow_removal
+#   Whether these documents may close a domain or a port on this server, or move a domain between groups.
 class baton (
   Optional[String[1]]             $package_source = undef,
   Optional[Sensitive[String[1]]]  $token          = undef,
   Optional[Hash[String[1], Data]] $config         = undef,
   Optional[String[1]]             $version        = undef,
+  Array[Variant[Hash, String[1]]] $documents      = [],
+  Boolean                         $allow_removal  = false,
 ) {
   if $package_source {
     # Debian's facts say amd64, but aarch64.
@@ -84,5 +90,14 @@ class baton (
     ensure  => present,
     token   => $token,
     require => Service['baton'],
+  }
+
+  $documents.each |$number, $document| {
+    baton_preparation { "document ${number}":
+      ensure        => present,
+      document      => $document,
+      allow_removal => $allow_removal,
+      keep_config   => $config =~ NotUndef,
+    }
   }
 }

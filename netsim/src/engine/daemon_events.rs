@@ -23,6 +23,8 @@ use crate::run::mesh::{group, site};
 pub(crate) enum News {
     /// The daemon has found no other one with its key.
     NoTwin { daemon_run: u64 },
+    /// The server has done with the group that it has left.
+    Cleared { daemon_run: u64 },
     /// The daemon's timeout is due.
     Wake { daemon_run: u64 },
     /// The daemon gets the time of its wall clock.
@@ -76,6 +78,10 @@ impl World {
             News::SiteVisited { daemon_run, visit } => {
                 self.in_daemon_run(host, daemon_run).then(|| Input::SiteVisited(group(), *visit))
             }
+            // The service stays as it is, like an adopted unit. Without the group, the daemon starts anew.
+            News::Cleared { daemon_run } => self.in_daemon_run(host, daemon_run).then(|| {
+                Input::Cleared(group(), baton_protocol::agent::removed_groups::Remains::AdoptedUnit)
+            }),
             News::NoTwin { daemon_run } => self
                 .in_daemon_run(host, daemon_run)
                 .then_some(Input::TwinSought { is_found: false }),

@@ -52,7 +52,13 @@ impl World {
             Output::Service(instance, action) => self.act(host, instance.slot, &action),
             Output::Task(action) => self.task_action(host, action),
             Output::Job(action) => self.job_action(host, action),
-            Output::Clear(group) => self.judge.fail(&format!("nobody has removed {group}")),
+            Output::Clear(_) => {
+                self.after(Duration::ZERO, Event::News(host, News::Cleared { daemon_run }));
+                self.after(
+                    Duration::from_secs(5),
+                    Event::Fault(Box::new(Fault::Crash { host, wait: Duration::ZERO })),
+                );
+            }
             Output::Settings(name, _) if name == site() => {}
             Output::Settings(_, offer) => {
                 self.judge.offered(host, &self.hosts[host], &offer);

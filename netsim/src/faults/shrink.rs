@@ -21,6 +21,7 @@ impl Failure {
             churn,
             portions,
             settings,
+            documents,
             mutant,
             without,
             story,
@@ -44,6 +45,7 @@ impl Failure {
                 words.extend(churn.then(|| "--churn".to_owned()));
                 words.extend(portions.then(|| "--portions".to_owned()));
                 words.extend(settings.then(|| "--settings".to_owned()));
+                words.extend(documents.then(|| "--documents".to_owned()));
             }
         }
         words.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));

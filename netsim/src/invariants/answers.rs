@@ -142,6 +142,7 @@ fn needs_level(replica: &Fleet, answer: &Result<Answer, Failure>) -> bool {
 fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {
     use {Command as C, Operation as O};
     match (command, operation) {
+        (_, O::EditGroup(given)) => command == &**given,
         (C::SetGroup { group, change, .. }, O::SetGroup { group: of, change: to, .. }) => {
             group == of && change == to
         }

@@ -63,6 +63,9 @@ fn by_holder(
     proof: &CloseProof,
 ) -> Result<(), String> {
     judge.tasks.closes(permit, proof)?;
+    if *proof == CloseProof::Left(()) {
+        return Ok(()); // its group does without it
+    }
     if permit.task().is_some() {
         return Ok(()); // its service went on, whatever happened to it
     }

@@ -157,6 +157,7 @@ impl Judge {
         let Ok(verified) = VerifiedCommand::read(bytes) else { return };
         self.check(operators::check(&verified, &applied));
         self.check(super::ownership::check(&before, &self.newest, &verified));
+        self.check(super::documents::check_order(&before, &self.newest, &verified.command));
         self.check(freeze::check(&before, &self.newest, verified.at));
         self.check(maintenance::check_reboot(&before, hosts, &verified, &applied));
         self.moved_on(now, hosts, &before, Some(&Committed { decided, verified: &verified }));

@@ -12,6 +12,7 @@ mod canary;
 pub(crate) mod cap;
 mod closing;
 pub(crate) mod dead_balancer;
+mod documents;
 mod downtime;
 mod drain;
 mod durable;

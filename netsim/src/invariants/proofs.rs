@@ -131,6 +131,7 @@ pub(super) fn check(
         CloseProof::Prepared { release, .. } => {
             return judge.check_prepared(machine, host, *release);
         }
+        CloseProof::Left(()) => return super::documents::check_left(machine, host),
         CloseProof::Restored => machine.service.release(),
         CloseProof::NeverBegan | CloseProof::LeftUnready | CloseProof::TaskEnded(_) => {
             return Ok(());

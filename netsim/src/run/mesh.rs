@@ -185,6 +185,7 @@ impl Mesh {
             gates: [gate()].into(),
             hooks: shape.hooks.then(group).into_iter().collect(),
             persist: BTreeMap::new(),
+            fixed_ports: BTreeMap::new(),
             seed: rng.next_u64(),
             log_tail: shape.log_tail,
             pace: shape.pace,

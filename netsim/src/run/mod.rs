@@ -6,6 +6,7 @@
 //! * `source`: pushes that followers deploy; `site`: deployments of a second group; `settings`: changes of a secret;
 //!   `settled`: the required end
 
+mod documents;
 pub mod guard_trial;
 pub(crate) mod maintenance;
 pub mod mesh;

@@ -138,6 +138,7 @@ impl Director {
         }
         self.clear_away(world);
         self.mend_settings(world);
+        self.mend_document(world);
         if self.shape.is_unattended() {
             return self.seed_again(world);
         }

@@ -44,6 +44,8 @@ pub struct Options {
     pub site: bool,
     /// Whether operators change a secret of the group.
     pub settings: bool,
+    /// Whether the ports and the servers of the group change.
+    pub documents: bool,
     /// Whether servers come and go. Odd seeds then have no operators.
     pub churn: bool,
     /// Whether seeds send portions before they announce a release.
@@ -70,6 +72,7 @@ impl Default for Options {
             jobs: false,
             site: false,
             settings: false,
+            documents: false,
             churn: false,
             portions: false,
             mutant: None,

@@ -169,6 +169,7 @@ impl Director {
         users::check(world, is_calm && self.stage != Stage::Joining);
         self.work(world);
         self.tend_site(world);
+        self.edit_document(world);
         if world.now > self.plan.last {
             self.mend(world);
         }

@@ -64,6 +64,16 @@ fn every_property_holds_under_faults_with_a_job_each_minute() {
 }
 
 #[test]
+fn every_property_holds_under_faults_while_ports_and_servers_change() {
+    for two_slots in [false, true] {
+        hold_with(
+            &Options { hosts: 5, two_slots, documents: true, ..Options::default() },
+            1..=SEEDS / 3,
+        );
+    }
+}
+
+#[test]
 fn every_property_holds_under_faults_while_a_secret_changes() {
     for (hosts, two_slots, churn) in [(5, false, false), (5, true, false), (7, false, true)] {
         hold_with(
@@ -197,6 +207,8 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::StaleSettingsStay
         | Mutant::SecretForAnyMember
         | Mutant::UnequalServerStarts
+        | Mutant::PortMovedInUse
+        | Mutant::LeavesUndrained
         | Mutant::VariablesByAnyOperator
         | Mutant::PortionByAnybody
         | Mutant::QuotaIgnored

@@ -12,6 +12,7 @@ pub mod build_job;
 pub mod caller;
 pub mod client;
 mod command_names;
+pub mod document;
 pub mod environment;
 pub mod exit;
 pub mod export;

@@ -6,12 +6,14 @@ use std::fmt::Display;
 use std::marker::PhantomData;
 use std::path::PathBuf;
 
+use baton_protocol::fleet::document::preview::Preview;
 use baton_protocol::fleet::signed_command::OutsideOrder;
 use baton_protocol::trust::certificate::Certificate;
 use hyper::Method;
 
 use super::build_job::{BuildMessage, BuilderView};
 use super::client::Client;
+use super::document::{DocumentRequest, DocumentView};
 use super::environment::ServiceEnvironment;
 use super::export::Export;
 use super::health::MeshHealth;
@@ -138,6 +140,10 @@ routes! {
     DELETE "/v1/groups/{group}" remove_group(group) with ByPerson -> Accepted;
     "Ask the servers of a group which of its settings take effect"
     GET "/v1/groups/{group}/effects" effects(group) -> Effects;
+    "Show the document of a group"
+    GET "/v1/groups/{group}/document" document(group) -> DocumentView;
+    "Replace the document of a group, or preview that"
+    POST "/v1/groups/{group}/document" replace_document(group) with DocumentRequest -> Preview;
     "Define a group, or add to its definition"
     POST "/v1/groups/{group}/definition" define_group(group) with DefinitionRequest -> Accepted;
     "Begin or follow the setup of a balancer that the definition names"

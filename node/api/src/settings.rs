@@ -6,6 +6,7 @@ use baton_protocol::artifact::build::EarlierBuild;
 use baton_protocol::artifact::header::Header;
 use baton_protocol::behind::Behind;
 use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::document::site::SiteSettings;
 use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::settings::definition::{Builder, Domains, GroupKind};
 use baton_protocol::fleet::settings::edit::Reach;
@@ -130,6 +131,10 @@ pub struct SettingsView {
     pub domains: Domains,
     /// Outer balancer, if each server has its own nginx.
     pub behind: Option<Behind>,
+    /// Settings for nginx, if they are known.
+    pub site: Option<SiteSettings>,
+    /// Servers that the group has lost, and that serve until their turn.
+    pub leaving: BTreeSet<String>,
     /// Programs for which the mesh has a person's own lines.
     pub lines: BTreeSet<LinePart>,
     /// Values of placeholders.
@@ -216,6 +221,8 @@ impl SettingsView {
             port: definition.layout.port,
             domains: definition.domains.unwrap_or_default(),
             behind: definition.behind,
+            site: Some(definition.site),
+            leaving: names(&settings.edits.leaving),
             second_port: definition.layout.second_port,
             kind: definition.layout.kind,
             separate_files: definition.layout.separate_files == Some(true),

@@ -15,4 +15,5 @@ pub mod paths;
 pub mod runnable;
 pub mod saved;
 pub mod stamp;
+pub mod time_zone;
 pub mod walk;

@@ -8,6 +8,7 @@ use baton_protocol::fleet::settings::keys::Secret;
 use baton_protocol::fleet::settings::lines::{LINE_FILES_MAX, LINES_BYTES_MAX, LinePart, Lines};
 use baton_protocol::id::GroupName;
 
+use crate::nginx::site_settings::STEM;
 use crate::preparation_records::{Unfinished, Written};
 use crate::site;
 
@@ -46,6 +47,13 @@ pub const PRESETS: [Preset; 3] = [DOMAIN_UPLOADS, SITE_UPLOADS, CONNECTIONS];
 /// Whether a file is an unchanged preset.
 pub fn is_preset(path: &str, text: &str) -> bool {
     PRESETS.iter().any(|preset| preset.path == path && preset.text == text)
+}
+
+/// Whether a setting of the group has taken the place of a preset. Blocks.
+pub fn is_displaced(group: &GroupName, preset: &Preset) -> bool {
+    let text = place(group, preset.path)
+        .and_then(|file| text_at(&file.with_file_name(format!("{STEM}conf"))));
+    text.is_some_and(|text| text.contains(preset.directive))
 }
 
 /// Returns the directory of the lines for nginx in front of a group.
@@ -108,6 +116,7 @@ pub fn here(group: &GroupName) -> Lines {
         paths
             .extend(entries.map(|entry| format!("{part}/{}", entry.file_name().to_string_lossy())));
     }
+    paths.retain(|path| !path.contains(&format!("/{STEM}")));
     let own = paths.into_iter().filter_map(|path| {
         let text = text_at(&place(group, &path)?)?;
         (!is_preset(&path, &text)).then_some((path, Secret(text)))

@@ -121,6 +121,12 @@ pub fn nginx_file(group: &GroupName) -> PathBuf {
     format!("/etc/nginx/conf.d/baton-site@{group}.conf").into()
 }
 
+/// Returns whether that site has a port. Blocks.
+pub fn has_port(group: &GroupName, port: impl std::fmt::Display) -> bool {
+    std::fs::read_to_string(nginx_file(group))
+        .is_ok_and(|text| text.contains(&format!("listen {port} ")))
+}
+
 /// Returns the directory of the files with a person's own lines for that site.
 pub fn own_lines(group: &GroupName) -> PathBuf {
     format!("/etc/nginx/baton-site/{group}").into()

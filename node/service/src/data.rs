@@ -99,27 +99,26 @@ impl Launcher {
 pub async fn places(config: &Config) -> Vec<String> {
     let mut places = Vec::new();
     for (group, settings) in &config.groups {
-        let directory = Directory::new(&settings.unit.directory, &settings.unit.persist);
-        let paths = settings
-            .unit
-            .persist
-            .iter()
-            .filter_map(|it| directory.own().join(it).canonicalize().ok());
         places.extend(
-            paths.filter(|it| holds_data(it)).map(|it| format!("{} ({group})", it.display())),
+            places_of(group, settings).await.iter().map(|place| format!("{place} ({group})")),
         );
-        let (name, own) = (group.clone(), settings.clone());
-        let others = blocking(move || Ok(outside_persist(&name, &own))).await.unwrap_or_default();
-        let others = others
-            .iter()
-            .map(|path| path.display().to_string())
-            .chain(in_containers(settings).await);
-        places.extend(others.map(|place| format!("{place} ({group})")));
-        if let Some(container) = &settings.container {
-            places.extend(
-                in_volumes(group, container).await.into_iter().map(|it| format!("{it} ({group})")),
-            );
-        }
+    }
+    places
+}
+
+/// Like [`places`], for one group.
+pub async fn places_of(group: &GroupName, settings: &GroupConfig) -> Vec<String> {
+    let directory = Directory::new(&settings.unit.directory, &settings.unit.persist);
+    let (name, own) = (group.clone(), settings.clone());
+    let others = blocking(move || Ok(outside_persist(&name, &own))).await.unwrap_or_default();
+    let kept =
+        settings.unit.persist.iter().filter_map(|it| directory.own().join(it).canonicalize().ok());
+    let mut places = Vec::from_iter(
+        kept.filter(|it| holds_data(it)).chain(others).map(|path| path.display().to_string()),
+    );
+    places.extend(in_containers(settings).await);
+    if let Some(container) = &settings.container {
+        places.extend(in_volumes(group, container).await);
     }
     places
 }

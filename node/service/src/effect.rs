@@ -102,11 +102,9 @@ impl OwnSettings {
     /// Looks at this server. Blocks.
     pub fn of(group: &GroupName, config: &GroupConfig, keys: BTreeMap<String, String>) -> Self {
         let unit = &config.php_unit().unwrap_or_else(|| config.unit.clone());
-        let listen = format!("listen {} ", config.vars.get("port").map_or("", String::as_str));
         Self {
             kind: kind_of(config),
-            listens: std::fs::read_to_string(site::nginx_file(group))
-                .is_ok_and(|it| it.contains(&listen)),
+            listens: config.vars.get("port").is_some_and(|port| site::has_port(group, port)),
             edition: Edition::of_site(group),
             persist: unit.persist.clone(),
             shows_files: Directory::new(&unit.directory, &unit.persist).is_link(),
@@ -128,7 +126,8 @@ impl OwnSettings {
     ) -> Vec<String> {
         // A new setting must be named here.
         let Wishes { layout, vars, variables } = wishes;
-        let Layout { kind, port, second_port, persist: _, separate_files: _ } = layout;
+        let Layout { kind, port, second_port, persist: _, separate_files: _, keeps_directory: _ } =
+            layout;
         let is_files = release.map_or(self.shows_files, |it| it.is_files) || self.is_site();
         let remove = |what: &str| {
             format!("Remove {what} from [groups.{group}] there, and run there: baton config reload")

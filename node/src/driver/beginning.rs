@@ -117,6 +117,7 @@ fn node_config(
             .iter()
             .map(|(name, it)| (name.clone(), persist::reported(&it.unit)))
             .collect(),
+        fixed_ports: config.sources.fixed_ports(),
         seed,
         log_tail: LOG_TAIL_ENTRIES,
         pace: Pace::default(),

@@ -12,6 +12,7 @@ pub(crate) mod data;
 mod databases;
 pub(crate) mod deployers;
 pub(crate) mod events;
+pub(crate) mod fit;
 pub(crate) mod fitness;
 pub(crate) mod health;
 pub mod metrics;

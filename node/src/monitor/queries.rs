@@ -60,6 +60,10 @@ pub(crate) fn answerer(config: Config, board: Arc<Board>) -> AnswerQuery {
             Query::Databases(question) => {
                 later(&looks, async move { question.answer(&config).await })
             }
+            Query::Fit(question) => {
+                let answer = question.answer(node, now, config);
+                later(&looks, async move { json(&answer.await) })
+            }
             Query::Fitness(group) => on_thread(&looks, move || Fitness::of(&config, &group)),
             Query::Health => {
                 board.is_survey_wanted.store(true, Ordering::Relaxed);

@@ -26,6 +26,7 @@ pub(crate) enum Query {
     /// Places of the users' data.
     Data,
     Databases(databases::Question),
+    Fit(Box<super::fit::Question>),
     Fitness(GroupName),
     /// Self-check for a person, with an attempt to connect to each member.
     Health,
@@ -61,6 +62,7 @@ impl Query {
             Self::BuildInputs(question) => to_vec(question),
             Self::Claim(claim) => to_vec(claim),
             Self::Databases(question) => to_vec(question),
+            Self::Fit(question) => to_vec(question),
             Self::Invitation(invitation) => to_vec(invitation),
             Self::Leader(question) => to_vec(question),
             Self::Needs(question) => to_vec(question),
@@ -80,6 +82,7 @@ impl Query {
             KEY => Some(Self::Key),
             [b'{' | b'"', ..] => from_slice(bytes)
                 .map(Self::Leader)
+                .or_else(|_| from_slice(bytes).map(Self::Fit))
                 .or_else(|_| from_slice(bytes).map(Self::Survey))
                 .or_else(|_| from_slice(bytes).map(Self::Claim))
                 .or_else(|_| from_slice(bytes).map(Self::Storage))

@@ -4,8 +4,8 @@ use axum::Json;
 use axum::extract::State;
 
 use super::handlers::{
-    Monitored, Node, builds, events, groups, lines, look, members, monitoring, plans, releases,
-    rollouts, settings, transfers,
+    Monitored, Node, builds, documents, events, groups, lines, look, members, monitoring, plans,
+    releases, rollouts, settings, transfers,
 };
 use super::openapi::Api;
 use crate::monitor::{deployers, overview};
@@ -58,6 +58,8 @@ pub(super) fn all() -> Api {
         .add(routes::seeds(), releases::seeds)
         .add(routes::set_group(), groups::set_group)
         .add(routes::remove_group(), groups::remove)
+        .add(routes::document(), documents::show)
+        .add(routes::replace_document(), documents::replace)
         .add(routes::define_group(), settings::define)
         .add(routes::set_up_balancer(), settings::set_up_balancer)
         .add(routes::set_lines(), lines::set)

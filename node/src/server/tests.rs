@@ -62,6 +62,7 @@ impl Founder {
             gates: Default::default(),
             hooks: Default::default(),
             persist: Default::default(),
+            fixed_ports: Default::default(),
             seed: 4,
             log_tail: LOG_TAIL_ENTRIES,
             pace: Pace::default(),

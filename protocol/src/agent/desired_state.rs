@@ -136,6 +136,13 @@ impl DesiredState {
             has_port: false,
             persist: Vec::new(),
             side_by_side: None,
+            moving_slots: [false; 2],
+            loses_second: group
+                .settings
+                .definition
+                .as_ref()
+                .is_some_and(|definition| definition.layout.second_port.is_none()),
+            leaves: group.lets_leave(node),
             running: member.running,
             standby: group.standby(),
             assets_of: group.active().and_then(|rollout| fleet.assets_to_share(rollout)),

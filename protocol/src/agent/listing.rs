@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::backoff::Backoff;
 use crate::fleet::Fleet;
+use crate::fleet::document::ports::of_slots;
 use crate::fleet::group::{Ports, Standing};
 use crate::id::{GroupName, NodeId, NodeName};
 use crate::membership::Address;
-use crate::slot::SideBySide;
+use crate::slot::{SideBySide, Slot};
 use crate::time::Instant;
 
 /// Time for which the wanted list must stay the same, so that servers which come together cost one reload.
@@ -75,7 +76,9 @@ impl Applicant {
     pub fn all(fleet: &Fleet, name: &GroupName, list: &List) -> Option<Vec<Self>> {
         let group = fleet.groups().get(name)?;
         let stays = |entry: &&Entry| {
-            !group.members.contains_key(&entry.node) && !fleet.has_left(entry.node)
+            !group.members.contains_key(&entry.node)
+                && !fleet.has_left(entry.node)
+                && !group.settings.edits.dismissed.contains(&entry.node)
         };
         let former = list.values().filter(stays).filter_map(|entry| {
             let member = fleet.members().get(&entry.node)?;
@@ -139,13 +142,13 @@ pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Adds the second port of a group's definition to the ports that `--apply` has found, if that definition names this `balancer`.
+/// Returns the ports with which a server may be listed: those that `--apply` has found, and those of a definition that names this `balancer`.
 /// An nginx that serves only its own server takes that one's ports.
-pub fn with_second_port(
+pub fn allowed_ports(
     fleet: &Fleet,
     balancer: NodeId,
     group: &GroupName,
-    ports: Vec<Ports>,
+    (list, ports): (&List, &[Ports]),
 ) -> Vec<Ports> {
     if let Some(own) = fleet
         .groups()
@@ -156,13 +159,25 @@ pub fn with_second_port(
         return vec![own.ports];
     }
     let definition = fleet.groups().get(group).and_then(|it| it.settings.definition.as_ref());
-    let second = definition
-        .filter(|it| it.balancers.contains(&balancer))
-        .and_then(|it| it.layout.second_port);
-    let both = |it: Ports| {
-        [Some(it), second.map(|port| Ports { side_by_side: Some(SideBySide::Port(port)), ..it })]
-    };
-    ports.into_iter().flat_map(both).flatten().collect()
+    let layout = definition.filter(|it| it.balancers.contains(&balancer)).map(|it| &it.layout);
+    // The slots of a server change one after the other.
+    let known = Vec::from_iter(ports.iter().copied().chain(list.values().map(|entry| entry.ports)));
+    let firsts = BTreeSet::from_iter(
+        known.iter().map(|it| it.service).chain(layout.and_then(|it| it.port).map(Some)),
+    );
+    let seconds = known.iter().map(|it| Slot::Second.pick(of_slots(*it)));
+    let seconds = BTreeSet::from_iter(seconds.chain([None, layout.and_then(|it| it.second_port)]));
+    let mut allowed = Vec::new();
+    for agent_check in BTreeSet::from_iter(ports.iter().map(|it| it.agent_check)) {
+        for service in &firsts {
+            allowed.extend(seconds.iter().map(|second| Ports {
+                service: *service,
+                agent_check,
+                side_by_side: second.map(SideBySide::Port),
+            }));
+        }
+    }
+    allowed
 }
 
 /// Returns the next list, and the members that are kept out of it or at their old address. `ports` are those of the group.

@@ -307,6 +307,11 @@ impl Agent {
         (self.log_wait == LogWait::Over).then(|| stale.map(|(name, _)| name.clone()).collect())
     }
 
+    /// Returns whether no user depends on a slot of a group.
+    pub fn is_vacant(&self, now: Instant, group: &GroupName, slot: crate::slot::Slot) -> bool {
+        self.controllers.get(group).is_none_or(|controller| controller.is_vacant(now, slot))
+    }
+
     /// Returns the report for the leader.
     pub fn report(&self, now: Instant) -> Report {
         let thousandths = |id| (id, self.progress.get(&id).map_or(0, |(share, _)| *share));

@@ -276,7 +276,11 @@ impl Coordinator {
             };
             let goes_on = permit.has_begun() && (service.is_some_and(harmless) || is_withdrawn());
             let once = !self.evidence.is_double(now, node);
-            once && (goes_on || judge::evidence_allows(now, fleet, &self.evidence, permit))
+            let is_listed = step.is_none_or(|step| {
+                self.evidence.former_port(now, fleet, &step.group, node).is_none()
+            });
+            once && is_listed
+                && (goes_on || judge::evidence_allows(now, fleet, &self.evidence, permit))
         })
     }
 

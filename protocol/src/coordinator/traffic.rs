@@ -141,6 +141,9 @@ impl Evidence {
         {
             return Some(why);
         }
+        if let Some(why) = self.former_port(now, fleet, name, node) {
+            return Some(why);
+        }
         let ports = ports(fleet, name, node);
         let apply = |lb| {
             format!(
@@ -168,6 +171,28 @@ impl Evidence {
                     server.at()
                 )),
                 Some(_) => None,
+            })
+        })
+    }
+
+    /// Names a balancer that has a slot of `node` at a port which the slot has given up.
+    pub fn former_port(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Option<String> {
+        let former = Some(&fleet.groups().get(name)?.settings.edits.former_ports)
+            .filter(|all| !all.is_empty())?;
+        let ports = ports(fleet, name, node);
+        ports.balanced().find_map(|slot| {
+            let called = server_name(fleet, name, node, slot)?;
+            self.readings_on(now, fleet, name, node).find_map(|(lb, servers)| {
+                let port = servers.get(&called)?.address?.port();
+                (former.contains(&port) && ports.of(slot) != Some(port)).then(|| {
+                    format!("{lb}'s balancer still has {called} at port {port}. Its node follows within seconds; if not: baton doctor")
+                })
             })
         })
     }

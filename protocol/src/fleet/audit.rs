@@ -104,6 +104,15 @@ impl Audit {
     }
 }
 
+/// Like [`describe`], for a command whose words need the state before it.
+pub(super) fn describe_before(
+    fleet: &Fleet,
+    command: &Command,
+) -> Option<(Option<String>, String)> {
+    let Command::Settings(SettingsCommand::Replace(order)) = command else { return None };
+    Some((Some(order.person.clone()), fleet.describe_replacement(order)))
+}
+
 /// Returns the person and a description of a command that people may ask about later. Returns `None` for routine
 /// commands, such as those about permits, which the log of each node shows. `fleet` has applied or refused the command.
 pub(super) fn describe(
@@ -148,6 +157,7 @@ pub(super) fn describe(
                 format!("define group {}{on}{}", order.group, domains.unwrap_or_default()),
             )
         }
+        Command::Settings(SettingsCommand::Replace(_)) => return None,
         Command::Settings(SettingsCommand::Change(change)) => {
             (Some(&change.person), change.in_words())
         }

@@ -5,6 +5,7 @@ use crate::fleet::Fleet;
 use crate::fleet::balancers::BalancerCommand;
 use crate::fleet::command::{Command, Direction, NewRollout};
 use crate::fleet::departure::Departure;
+use crate::fleet::document::replacement::Replacement;
 use crate::fleet::event::Refusal;
 use crate::fleet::job::JobCommand;
 use crate::fleet::level::Rise;
@@ -36,6 +37,8 @@ pub enum Authority<'a> {
     Releaser(&'a GroupName),
     /// Key with all rights, because nginx reads its lines as root.
     AllRights,
+    /// Operator with the right for each field that the order changes.
+    Editor(&'a Replacement),
 }
 
 impl Command {
@@ -85,6 +88,7 @@ impl Command {
             | Self::Depart(Departure::Complete(_))
             | Self::Job(_) => Authority::Voter,
             Self::Settings(SettingsCommand::Change(change)) => Authority::Releaser(&change.group),
+            Self::Settings(SettingsCommand::Replace(order)) => Authority::Editor(order),
             Self::Settings(SettingsCommand::Lines(_)) => Authority::AllRights,
             Self::Settings(SettingsCommand::Parity(report))
                 if report.node == by && report.parity != Parity::Waived =>
@@ -180,6 +184,7 @@ impl Fleet {
             Authority::Deployer(new) => self.check_deployer(now, operator, new),
             Authority::Owner(steering) => self.check_owner(now, operator, steering),
             Authority::Releaser(group) => self.check_releaser(now, operator, group),
+            Authority::Editor(order) => self.check_editor(now, operator, order),
             Authority::AllRights => self.check_all_rights(now, operator),
         }
     }

@@ -354,6 +354,7 @@ impl Command {
             Self::CreateRollout(new) => (Some(&new.person), None),
             Self::Settings(SettingsCommand::Define(order)) => (Some(&order.person), None),
             Self::Settings(SettingsCommand::Change(change)) => (Some(&change.person), None),
+            Self::Settings(SettingsCommand::Replace(order)) => (Some(&order.person), None),
             Self::Settings(SettingsCommand::Lines(order)) => (Some(&order.person), None),
             Self::Settings(SettingsCommand::Parity(report)) => (Some(&report.person), None),
             Self::RaiseLevel(rise) => (rise.person.as_ref(), None),
@@ -622,4 +623,6 @@ pub enum CloseProof {
         /// Rollout that the proof is for.
         rollout: RolloutId,
     },
+    /// Holder has drained, and leaves the group.
+    Left(#[serde(with = "Variant::<6>")] ()),
 }

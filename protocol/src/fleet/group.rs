@@ -156,7 +156,7 @@ impl fmt::Display for Standing {
 
 impl Group {
     /// Returns a new group with the defaults of a level.
-    fn begun_at(level: Level) -> Self {
+    pub(super) fn begun_at(level: Level) -> Self {
         let zones = if level >= Level::FIFTH { Zones::Keep } else { Zones::Ignore };
         Self {
             policy: Policy { zones, ..Policy::default() },
@@ -329,8 +329,7 @@ impl Fleet {
         change: &PolicyChange,
     ) -> Result<Vec<Event>, Refusal> {
         let group = self.groups.get(name).cloned().unwrap_or_else(|| Group::begun_at(self.level));
-        let before = group.policy.clone();
-        let policy = change.applied_to(&before);
+        let policy = change.applied_to(&group.policy);
         check_policy(&policy)?;
         let mut group = Group { policy, generation: group.generation.next(), ..group };
         if let Some(service) =
@@ -339,6 +338,15 @@ impl Fleet {
             group.active().map_or(Ok(()), |active| Err(active.conflict()))?;
             group.take_service(service, &self.releases);
         }
+        self.check_new_policy(name, &group)?;
+        *self.group_or_new(name)? = group;
+        Ok(vec![Event::GroupChanged(name.clone())])
+    }
+
+    /// Checks a group that has got another policy.
+    pub(super) fn check_new_policy(&self, name: &GroupName, group: &Group) -> Result<(), Refusal> {
+        check_policy(&group.policy)?;
+        let before = self.groups.get(name).map(|before| before.policy.clone()).unwrap_or_default();
         match group.planned_limit(self.level) {
             // A sole server needs consent to an update, and none to a setting that leaves the cap alone.
             Err(CapError::Alone)
@@ -346,9 +354,7 @@ impl Fleet {
                     && group.policy.max_unavailable == before.max_unavailable => {}
             limit => _ = limit?,
         }
-        self.groups.get(name).map_or(Ok(()), |before| before.check_share_kept(&group))?;
-        *self.group_or_new(name)? = group;
-        Ok(vec![Event::GroupChanged(name.clone())])
+        self.groups.get(name).map_or(Ok(()), |before| before.check_share_kept(group))
     }
 
     pub(super) fn join_group(

@@ -8,6 +8,7 @@
 //!   results
 //! * [`roster`]: members and voters; [`join_token`]: tokens with which servers join; [`output_pass`]: who may read a service's output
 //! * [`group`], [`policy`] and [`removed_group`]: groups; [`freeze`]: times without new releases; [`release`]: releases
+//! * [`document`]: a group as people write it, and its changes
 //! * [`settings`]: definitions, variables and secrets of groups; [`balancers`]: balancers that are off or lost, and their certificates;
 //!   [`proxies`]: those that a service trusts
 //! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
@@ -34,6 +35,7 @@ pub mod command;
 pub mod control;
 pub mod convergence;
 pub mod departure;
+pub mod document;
 mod downtime;
 pub mod event;
 pub mod findings;
@@ -211,9 +213,11 @@ impl Fleet {
         if is_order && let Some(result) = self.orders.result_of(index, verified) {
             return result;
         }
+        let said = audit::describe_before(self, &verified.command);
         let outcome = match &verified.refusal {
             Some(reason) => Err(Refusal::NotHeld(reason.clone())),
             None => self.apply_command(index, verified).map(|mut events| {
+                events.extend(self.dismiss_uncounted());
                 events.extend(self.skip_shares_of_last_servers());
                 events.extend(self.complete_tasks());
                 events
@@ -223,7 +227,9 @@ impl Fleet {
             self.orders.record(index, verified, &outcome);
             self.credentials.add(operator.clone()); // a key that was never announced can be revoked from now on
         }
-        if let Some(said) = audit::describe(self, &verified.command, outcome.is_ok()) {
+        if let Some(said) =
+            said.or_else(|| audit::describe(self, &verified.command, outcome.is_ok()))
+        {
             self.audit.record(index, verified, said, &outcome);
         }
         outcome
@@ -269,7 +275,9 @@ impl Fleet {
             Command::Live { incarnation } => self.live(by, *incarnation),
             Command::AllotVoter { node } => self.allot_voter(index, *node),
             Command::Remove { node, .. } => self.remove(*node, roster::Token::Withdrawn),
-            Command::SetGroup { group, change, .. } => self.set_group(group, change),
+            Command::SetGroup { group, change, .. } => {
+                self.edit(group, None, |fleet| fleet.set_group(group, change))
+            }
             Command::JoinGroup { group, ports, incarnation } => {
                 self.check_incarnation(by, *incarnation)?;
                 self.join_group(group, by, *ports)

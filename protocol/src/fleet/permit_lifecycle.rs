@@ -183,6 +183,7 @@ impl Fleet {
                 self.record_prepared(&permit, *slot);
             }
             CloseProof::Restored => {}
+            CloseProof::Left(()) => events.push(self.dismiss_holder(&permit)?),
             // The holder may be ill. The coordinator counted it as a holder, and left it out of U. A grant that was
             // judged before this entry would count it nowhere, and is refused.
             CloseProof::NeverBegan => {
@@ -300,6 +301,11 @@ fn proves(permit: &Permit, incarnation: Incarnation, proof: &CloseProof) -> bool
                 && (*rollout, *release) == (step.rollout, step.release)
                 && begun == incarnation
         }
+        (
+            CloseProof::Left(()),
+            PermitPhase::Begun { incarnation: begun, .. },
+            Purpose::Rollout(_),
+        ) => begun == incarnation,
         // With another nonce, the holder has begun again since, and may have stopped its service.
         (
             CloseProof::Serves { begun, .. },

@@ -105,8 +105,12 @@ impl Fleet {
     /// the earlier service.
     ///
     /// # Errors
-    /// The group was removed.
+    /// The group was removed, or the server was taken out of it.
     pub fn check_joinable(&self, name: &GroupName, node: NodeId) -> Result<(), Refusal> {
+        if self.groups.get(name).is_some_and(|group| group.settings.edits.dismissed.contains(&node))
+        {
+            return Err(Refusal::GroupRemoved(name.clone()));
+        }
         match self.removed_groups.get(name) {
             Some(left) if left.contains(&node) || !self.groups.contains_key(name) => {
                 Err(Refusal::GroupRemoved(name.clone()))

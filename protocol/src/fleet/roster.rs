@@ -254,6 +254,7 @@ impl Fleet {
                 permit.also_in.insert(name.clone());
             }
             group.settings.forget(node);
+            group.settings.edits.dismissed.remove(&node);
             group.settings.definition.iter_mut().for_each(|it| _ = it.balancers.remove(&node));
             let (served, watched) =
                 (group.members_mut().remove(&node), group.watchers.remove(&node));

@@ -269,14 +269,14 @@ impl Fleet {
 
     /// Ends the tasks that have run on each server. Any command may bring that about, such as the quarantine of the last one.
     pub(super) fn complete_tasks(&mut self) -> Vec<Event> {
-        let is_complete = |group: &Group, task: &Task| {
+        let is_complete = |name: &GroupName, task: &Task| {
             let done = &task.servers.done;
             task.outcome.is_none()
                 && !done.is_empty()
-                && group.present().all(|node| done.contains(&node))
+                && self.task_servers(name).all(|node| done.contains(&node))
         };
         let complete = self.groups.iter().filter_map(|(name, group)| {
-            let position = group.active()?.tasks.iter().position(|it| is_complete(group, it))?;
+            let position = group.active()?.tasks.iter().position(|it| is_complete(name, it))?;
             self.task_permit(name).is_none().then(|| (name.clone(), position))
         });
         let mut events = Vec::new();

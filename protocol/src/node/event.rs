@@ -213,6 +213,8 @@ pub enum Note {
 /// Request of a person.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
+    /// Gives one of the commands that carry out a group's document.
+    EditGroup(Box<crate::fleet::command::Command>),
     /// Defines a group, or adds to its definition.
     DefineGroup {
         /// Group to define.

@@ -25,6 +25,7 @@
 
 mod admission;
 mod connections;
+mod definitions;
 pub mod event;
 #[cfg(test)]
 mod golden;

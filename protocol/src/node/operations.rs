@@ -74,6 +74,7 @@ impl Node {
 
     pub(super) fn command(&self, operation: Operation) -> Result<Command, Failure> {
         Ok(match operation {
+            Operation::EditGroup(command) => *command,
             Operation::SetGroup { group, change, person } => {
                 Command::SetGroup { group, change, person }
             }
@@ -97,8 +98,16 @@ impl Node {
                     None => None,
                 };
                 let (servers, balancers) = (ids(&servers)?, ids(&balancers)?);
-                let added =
-                    Definition { layout, servers, balancers, builder, domains, behind, disposable };
+                let added = Definition {
+                    layout,
+                    servers,
+                    balancers,
+                    builder,
+                    domains,
+                    behind,
+                    disposable,
+                    ..Definition::default()
+                };
                 Command::Settings(SettingsCommand::Define(DefinitionOrder { group, added, person }))
             }
             Operation::BalancerOff { node, person } => {
@@ -298,6 +307,14 @@ impl Node {
         let own = self.config.operator.as_ref().map(Signer::credential);
         let operator = outsider.map(|outsider| &outsider.credential).or(own);
         self.fleet().check_author(self.wall_clock, self.config.node, operator, command)
+    }
+
+    /// Checks that the key of this node may give a command.
+    ///
+    /// # Errors
+    /// The key lacks a right.
+    pub fn may_order(&self, command: &Command) -> Result<(), Refusal> {
+        self.check_rights(command, None)
     }
 
     fn refuse_request(&mut self, number: u64, refusal: &Refusal) {

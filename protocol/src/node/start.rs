@@ -87,6 +87,8 @@ pub struct NodeConfig {
     pub hooks: BTreeSet<GroupName>,
     /// Some paths of each group's `persist`, by which a plan can name what belongs to one server.
     pub persist: BTreeMap<GroupName, Vec<String>>,
+    /// Slots of each group whose port stands in `node.toml`.
+    pub fixed_ports: BTreeMap<GroupName, [bool; 2]>,
     /// Seed of the node's random generator. It must never be used twice.
     pub seed: u64,
     /// Number of log entries between two snapshots, which are also kept for followers. Usually

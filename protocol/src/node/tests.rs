@@ -48,6 +48,7 @@ fn config(key: SecretKey, mesh: MeshId, certificate: Certificate, name: &str) ->
         gates: Default::default(),
         hooks: Default::default(),
         persist: Default::default(),
+        fixed_ports: Default::default(),
         seed: u64::from(node.0[0]),
         log_tail: LOG_TAIL_ENTRIES,
         pace: Pace::default(),

@@ -126,6 +126,7 @@ impl Node {
                 let ports = self.config.groups.get(name).copied().unwrap_or_default();
                 assignment.has_port = ports.service.is_some();
                 assignment.side_by_side = ports.side_by_side;
+                assignment.moving_slots = self.moving_slots(name);
             }
             self.agent.handle(now, agent::Input::DesiredState(Box::new(desired)));
         }

@@ -13,7 +13,8 @@ use baton_tests::skip::skip;
 const README: &str = include_str!("../../../integrations/ansible/README.md");
 
 /// Script that runs a command where the collection is installed.
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../integrations/ansible/test");
+pub(crate) const SCRIPT: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../integrations/ansible/test");
 
 /// Web service on gunicorn that answers with its version.
 const SHOP: &str = r#"
@@ -170,16 +171,16 @@ fn the_role_writes_every_table_of_the_configuration() {
 }
 
 /// This machine, from which Ansible reaches the servers over ssh.
-struct Controller<'a> {
-    lab: &'a Lab,
+pub(crate) struct Controller<'a> {
+    pub(crate) lab: &'a Lab,
     /// Directory of the playbooks.
-    directory: &'a Path,
-    begun: Instant,
+    pub(crate) directory: &'a Path,
+    pub(crate) begun: Instant,
 }
 
 impl Controller<'_> {
     /// Writes the files of the README, those that it expects, and the addresses of the servers.
-    fn prepare(&self, package: &Path) {
+    pub(crate) fn prepare(&self, package: &Path) {
         for block in README.split("```yaml\n# ").skip(1) {
             let (name, text) = block.split_once('\n').unwrap();
             self.write(name, text.split("```").next().unwrap());
@@ -205,7 +206,7 @@ impl Controller<'_> {
         );
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(crate) fn write(&self, name: &str, text: &str) {
         let path = self.directory.join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, text).unwrap();
@@ -213,7 +214,7 @@ impl Controller<'_> {
 
     /// Runs a playbook, and returns what Ansible prints.
     #[track_caller]
-    fn play(&self, arguments: &[&str]) -> String {
+    pub(crate) fn play(&self, arguments: &[&str]) -> String {
         let mut command = Command::new(SCRIPT);
         command.args(["ansible-playbook", "-i", "inventory.yml", "-i", "addresses.ini"]);
         let stdout = run(command.args(arguments).current_dir(self.directory)).code(0).stdout;

@@ -12,6 +12,7 @@ mod cloud;
 mod containers;
 mod contract;
 mod deployments;
+mod documents;
 mod domains;
 mod first_steps;
 mod from_a_server;

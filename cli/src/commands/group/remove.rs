@@ -125,7 +125,10 @@ async fn remove(shared: &Shared, Arguments { group, yes }: Arguments) -> Outcome
 }
 
 /// Waits for the servers that answer, and returns those that have not stopped the service.
-async fn wait_for_servers(client: &Client, group: &GroupName) -> Result<BTreeSet<String>, Failed> {
+pub async fn wait_for_servers(
+    client: &Client,
+    group: &GroupName,
+) -> Result<BTreeSet<String>, Failed> {
     let until = Instant::now() + STOPPED_WITHIN;
     loop {
         let mut status = match client.status().await {

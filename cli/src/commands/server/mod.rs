@@ -3,6 +3,7 @@
 mod add;
 mod prepare;
 mod replace;
+mod roles;
 
 use baton_api::caller::person;
 use baton_api::client::Client;

@@ -1,5 +1,7 @@
 //! `baton server prepare`: the preparation for a group, on the server itself.
 
+use std::path::PathBuf;
+
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::SettingsView;
 use baton_balancer::domains::Grant;
@@ -27,8 +29,20 @@ use crate::terminal::output::{done, is_affirmed, tell_line};
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// Group that this server is to run.
-    #[arg(short, long)]
-    group: GroupName,
+    #[arg(short, long, required_unless_present = "file")]
+    group: Option<GroupName>,
+    /// File of a group, as baton group apply takes it, or - for standard input. This server is prepared for the roles that it has there.
+    #[arg(long, conflicts_with_all = ["group", "kind", "port", "domains", "behind", "front_port", "undo"])]
+    file: Option<PathBuf>,
+    /// Only show the changes for that file. With -o json, `changed` says whether there are any.
+    #[arg(long, requires = "file")]
+    dry_run: bool,
+    /// Let that file also close a domain or a port here, or take a domain from another group.
+    #[arg(long, requires = "file")]
+    allow_removal: bool,
+    /// Name the keys that node.toml lacks for that file, and do not add them, because another tool writes it.
+    #[arg(long, requires = "file")]
+    keep_config: bool,
     /// Kind of the group [default: the one that the mesh has].
     #[arg(long, ignore_case = true, value_parser = preparation::kinds())]
     kind: Option<GroupKind>,
@@ -41,18 +55,43 @@ pub struct Arguments {
     outer: BehindOptions,
     #[command(flatten)]
     consent: Yes,
-    /// Delete what baton has made here for a removed group, and list what stays.
+    /// Delete what baton has made here for a removed group, or for a role that this server has lost, and list what stays.
     #[arg(long, conflicts_with_all = ["kind", "port", "domains", "lines"])]
     undo: bool,
 }
 
 pub async fn run(
     shared: &Shared,
-    Arguments { group, kind, port, site, outer, consent, undo }: Arguments,
+    Arguments {
+        group,
+        file,
+        dry_run,
+        allow_removal,
+        keep_config,
+        kind,
+        port,
+        site,
+        outer,
+        consent,
+        undo,
+    }: Arguments,
 ) -> Outcome {
     if !rustix::process::geteuid().is_root() {
         return Err(Failed::refused("this changes the server, and needs root: run it with sudo"));
     }
+    let Some(group) = group else {
+        let document = crate::options::document::read(&file.unwrap_or_default())?;
+        return super::roles::ForDocument {
+            document,
+            site,
+            consent,
+            allow_removal,
+            keep_config,
+            dry_run,
+        }
+        .run(shared)
+        .await;
+    };
     if undo {
         let doubt = format!(
             "this server is in no mesh, so baton cannot tell whether it still serves {group}"
@@ -63,7 +102,7 @@ pub async fn run(
         {
             return Err(Failed::refused(format!("{doubt}. To delete its sites, add --yes")));
         }
-        let kept = removal::undo_here(shared, &group).await?;
+        let kept = removal::undo_here(shared, &group, Default::default()).await?;
         done(
             shared.output,
             json!({"group": group, "kept": kept}),
@@ -76,7 +115,7 @@ pub async fn run(
         None if site.are_given() || outer.are_given() => Default::default(),
         _ => from_mesh(shared, &group).await?,
     };
-    let own = site.lines.read()?;
+    let own = site.files.lines.read()?;
     let lines = match own.clone() {
         None if !known.lines.is_empty() => {
             let stored: Option<_> =

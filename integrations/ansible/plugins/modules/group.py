@@ -10,6 +10,7 @@ description:
   - Sets how many servers of a group may be down at once, and how a rollout proceeds, as C(baton group set) does.
   - Options that you leave out keep their values.
   - Names its servers, ports and paths, as C(baton group create) does. Servers, paths and vars that you leave out stay.
+  - With O(document), it replaces all settings, as C(baton group apply) does. What the document leaves out gets its default.
 author:
   - The baton project (!UNKNOWN)
 options:
@@ -17,6 +18,15 @@ options:
     description: Name of the group. It is created if it does not exist.
     type: str
     required: true
+  document:
+    description:
+      - The whole group, as a dictionary or as the text that C(baton group show) prints. Only O(vars) can stand beside it.
+      - Give the same document to the role P(baton.mesh.server#role) first, which prepares the servers.
+    type: raw
+  allow_removal:
+    description: Whether O(document) may take away servers, balancers, domains, ports and paths.
+    type: bool
+    default: false
   servers:
     description: Servers of the mesh that run the service.
     type: list
@@ -26,7 +36,7 @@ options:
     type: list
     elements: str
   port:
-    description: Port of the service. It cannot change once the group is in service.
+    description: Port of the service. For a new one, the servers restart in turn.
     type: int
   second_port:
     description: Port on which a new release starts beside the old one.
@@ -133,6 +143,7 @@ policy:
     allow_unproven: false
 """
 
+import json
 import re
 
 from ansible.module_utils.basic import AnsibleModule
@@ -200,10 +211,31 @@ def policy_of(groups, name):
     return None
 
 
+def apply_document(module: AnsibleModule, baton: Baton) -> None:
+    """Gives the group the settings of its document, and ends the module."""
+    name, document = module.params["name"], module.params["document"]
+    others = [key for key, value in module.params.items() if value is not None and key not in ("name", "document", "allow_removal", "vars")]
+    if others:
+        module.fail_json(msg="document has all settings: move %s into it" % ", ".join(sorted(others)))
+    text = json.dumps({"name": name, **document}) if isinstance(document, dict) else str(document)
+    plan = baton.ask("group", "apply", "--dry-run", "-", data=text)
+    if plan["group"] != name:
+        module.fail_json(msg="the document is that of %s, and not of %s" % (plan["group"], name))
+    values = missing_definition(module.params, baton.ask("group", "list"))[1]
+    if plan["changed"] and not module.check_mode:
+        baton.ask("group", "apply", "--yes", "--prepared", *(["--allow-removal"] if module.params["allow_removal"] else []), "-", data=text)
+    if values and not module.check_mode:
+        baton.ask("group", "set", name, *values)
+    diff = {side: {change["key"]: change[side] for change in plan["differences"]} for side in ("before", "after")}
+    module.exit_json(changed=plan["changed"] or bool(values), policy=policy_of(baton.ask("group", "list"), name), diff=diff)
+
+
 def main():
     module = AnsibleModule(
         argument_spec=dict(
             name=dict(type="str", required=True),
+            document=dict(type="raw"),
+            allow_removal=dict(type="bool", default=False),
             servers=dict(type="list", elements="str"),
             balancers=dict(type="list", elements="str"),
             port=dict(type="int"),
@@ -231,6 +263,8 @@ def main():
     )
     name = module.params["name"]
     baton = Baton(module, if_missing=dict(changed=True))
+    if module.params["document"] is not None:
+        apply_document(module, baton)
     groups = baton.ask("group", "list")
     before = policy_of(groups, name)
     after = dict(before or {}, **wanted_policy(module.params))

@@ -80,6 +80,21 @@ impl Grant {
             .collect()
     }
 
+    /// Returns the grants of all groups but one.
+    pub fn of_others(group: &GroupName) -> Vec<Self> {
+        Self::groups()
+            .iter()
+            .filter(|other| *other != group)
+            .filter_map(|other| Self::load(other).ok()?)
+            .collect()
+    }
+
+    /// Returns whether the file of the site has a domain at present.
+    pub fn is_serving(&self, domain: &Domain) -> bool {
+        std::fs::read_to_string(&self.file)
+            .is_ok_and(|text| text.contains(&format!("server_name {domain};")))
+    }
+
     /// Returns the files of a domain's certificate: those that are meant, and those of the other kind.
     pub fn pairs(&self, group: &GroupName, domain: &Domain) -> [Pair; 2] {
         let own = Pair { chain: own_certificate(group), key: own_certificate(group) };

@@ -86,6 +86,16 @@ impl GroupSources {
         self.tables.contains_key(group)
     }
 
+    /// Returns for each slot of each group whether `node.toml` has its port.
+    pub fn fixed_ports(&self) -> BTreeMap<GroupName, [bool; 2]> {
+        self.tables
+            .iter()
+            .map(|(name, table)| {
+                (name.clone(), [table.vars.contains_key("port"), table.second_port.is_some()])
+            })
+            .collect()
+    }
+
     /// Returns the keys of a group's table that decide what runs and where, for people. Values of `vars` may be secret, and are left out.
     pub fn keys_of(&self, group: &GroupName) -> BTreeMap<String, String> {
         let Some(table) = self.tables.get(group) else { return BTreeMap::new() };
@@ -114,7 +124,8 @@ impl GroupSources {
             if let Some(definition) = self.definitions.get(name) {
                 settings.fill_in(&definition.layout);
             }
-            settings.choose_directory(directory_of(data_dir, name));
+            let is_kept = self.definitions.get(name).is_some_and(|it| it.layout.keeps_directory);
+            settings.choose_directory(directory_of(data_dir, name), is_kept);
             (name.clone(), settings.resolve(name, data_dir))
         };
         self.tables.keys().chain(named).map(resolve).collect()
@@ -158,9 +169,9 @@ impl GroupSettings {
     }
 
     /// Gives the group a `directory` if it needs one, and with it the group's paths of `persist`.
-    fn choose_directory(&mut self, directory: PathBuf) {
+    fn choose_directory(&mut self, directory: PathBuf, is_kept: bool) {
         let persist = self.group_persist.clone();
-        if (persist.is_empty() && self.site.is_none()) || self.container.is_some() {
+        if (persist.is_empty() && !is_kept && self.site.is_none()) || self.container.is_some() {
             return;
         }
         // In a directory of the administrator, the mesh could name files that are not meant for the service.

@@ -7,6 +7,7 @@
 pub mod own_lines;
 pub mod program;
 pub mod site_rules;
+pub mod site_settings;
 pub mod syntax;
 pub mod workers;
 

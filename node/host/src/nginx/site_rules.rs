@@ -89,8 +89,10 @@ impl Facts<'_> {
     /// Returns the files with their texts.
     pub fn files(&self) -> Vec<(PathBuf, String)> {
         let text = |lines: Vec<&str>| format!("{HEAD}{}\n", lines.join("\n"));
+        let settings =
+            format!("include {}/*.fastcgi;\n", crate::site::own_lines(self.group).display());
         let php = (self.kind == Site::Php)
-            .then(|| (include(self.group, "php"), text(self.own.remaining(&FOR_PHP))));
+            .then(|| (include(self.group, "php"), text(self.own.remaining(&FOR_PHP)) + &settings));
         let always = [
             (include(self.group, "files"), text(self.for_files())),
             (include(self.group, "rules"), self.for_server()),

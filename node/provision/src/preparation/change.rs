@@ -55,6 +55,8 @@ pub(super) enum Change {
     Start(&'static str),
     /// Own lines of a person, with the words for the difference.
     Lines(LinesChange, String),
+    /// Table `[site]`, with the words for the difference.
+    Settings(super::site_settings::SettingsChange, String),
     ReloadNginx,
     Directory(PathBuf, Rights),
     File(NewFile),
@@ -88,7 +90,11 @@ impl Change {
     pub(super) fn is_for_nginx(&self) -> bool {
         matches!(
             self,
-            Self::DropDefaultSite | Self::Lines(..) | Self::Site { .. } | Self::ReloadNginx
+            Self::DropDefaultSite
+                | Self::Lines(..)
+                | Self::Settings(..)
+                | Self::Site { .. }
+                | Self::ReloadNginx
         )
     }
 
@@ -96,7 +102,7 @@ impl Change {
     pub(super) fn phase(&self) -> u8 {
         match self {
             Self::DropDefaultSite | Self::Run(_) | Self::Directory(..) | Self::File(_) => 0,
-            Self::Lines(..) => 1,
+            Self::Lines(..) | Self::Settings(..) => 1,
             Self::Start(_) | Self::Site { .. } | Self::ReloadNginx => 2,
             Self::Replace { .. } | Self::Configure { .. } => 3,
         }
@@ -105,7 +111,7 @@ impl Change {
     pub(super) fn in_words(&self) -> String {
         match self {
             Self::Start(unit) => format!("run systemctl enable --now {unit}"),
-            Self::Lines(_, words) => words.clone(),
+            Self::Lines(_, words) | Self::Settings(_, words) => words.clone(),
             Self::ReloadNginx => "let nginx read its files".to_owned(),
             Self::DropDefaultSite => "turn off the welcome page of nginx".to_owned(),
             Self::Run(words) => format!("run {}", words.join(" ")),
@@ -148,6 +154,7 @@ impl Change {
         match self {
             Self::Start(unit) => systemctl(&["enable", "--now", unit]),
             Self::Lines(change, _) => change.make(),
+            Self::Settings(change, _) => change.make(),
             Self::ReloadNginx => reload_nginx(),
             Self::DropDefaultSite if !Path::new(DEFAULT_SITE).is_symlink() => Ok(()),
             Self::DropDefaultSite => {

@@ -40,6 +40,9 @@ pub struct Front {
     pub certificate: Option<Bundle>,
     /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up its domains.
     pub groups: Option<BTreeSet<GroupName>>,
+    /// Whether other groups give up these domains.
+    #[serde(default)]
+    pub takes_domains: bool,
 }
 
 /// Returns the certificate that a person has given to a group on this server.
@@ -64,14 +67,14 @@ impl Front {
                 .add_programs(plan, group)
                 .map(|file| before.as_ref().map_or(file, |it| it.file.clone()))?,
         };
-        self.take_from_others(plan, group)?;
         self.add_certificate(plan, group)?;
         let grant =
             Grant { domains: self.domains.clone(), file, behind: None, edition: Edition::Second };
         if before.as_ref() != Some(&grant) {
             plan.changes.push(change_to(group, before.as_ref(), &grant)?);
         }
-        Ok(())
+        // In this order, a domain that moves is never without a site.
+        self.take_from_others(plan, group)
     }
 
     /// Adds nginx and certbot. Returns the file for the site.
@@ -109,7 +112,7 @@ impl Front {
         Ok(survey.file)
     }
 
-    /// Refuses a domain that another group has here, unless the mesh no longer has that group.
+    /// Takes the domains from other groups here, if a person has agreed or the mesh no longer has those groups.
     fn take_from_others(&self, plan: &mut Plan, group: &GroupName) -> Result<(), String> {
         for other in Grant::groups().iter().filter(|it| *it != group) {
             let Some(before) = Grant::load(other)? else { continue };
@@ -118,21 +121,15 @@ impl Front {
             else {
                 continue;
             };
-            if self.groups.as_ref().is_none_or(|it| it.contains(other)) {
-                let rest = Vec::from_iter(
-                    before
-                        .domains
-                        .names
-                        .iter()
-                        .filter(|it| !self.domains.names.contains(it))
-                        .map(Domain::as_str),
-                );
-                let rest = if rest.is_empty() { "none".to_owned() } else { rest.join(",") };
+            let exists = self.groups.as_ref().is_none_or(|it| it.contains(other));
+            if exists && !self.takes_domains {
                 return Err(format!(
-                    "the group {other} has {domain}. Take it from there first: baton group set {other} --domain {rest}"
+                    "the group {other} has {domain}. To move it, once {group} has a release: baton group create {group} --domain {domain}"
                 ));
             }
-            let grant = Grant { domains: Domains::default(), ..before.clone() };
+            let mut grant = before.clone();
+            grant.domains.names.retain(|name| exists && !self.domains.names.contains(name));
+            grant.domains.has_own_certificate &= !grant.domains.names.is_empty();
             plan.changes.push(change_to(other, Some(&before), &grant)?);
         }
         Ok(())

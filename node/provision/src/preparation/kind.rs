@@ -131,11 +131,8 @@ fn add_site(
     let port = port.ok_or("nginx needs a port for the site: add --port")?;
     let path = site::nginx_file(group);
     let present = std::fs::read_to_string(&path).ok();
-    if let Some(own) = own().filter(|it| *it != port && present.is_some()) {
-        return Err(format!(
-            "{group} has port {own} here, and would not answer with a site at {port}"
-        ));
-    }
+    // The balancers send to the present port until this server has had its turn.
+    let in_use = own().filter(|own| *own != port && site::has_port(group, own));
     // nginx still has the port of a site whose file a person has just deleted.
     let has_port = match &present {
         Some(text) => text.contains(&format!("listen {port} ")),
@@ -171,14 +168,13 @@ fn add_site(
              php_value[session.save_path] to shared storage in the php.conf of: baton group set {group} --lines DIRECTORY. Or keep sessions in a database"
         ));
     }
-    let second = TcpListener::bind((Ipv6Addr::LOCALHOST, 0))
-        .map(|_| format!(" listen [::]:{port} default_server;"));
-    let body = include_str!("site.conf")
-        .replace(
-            "@LISTEN@",
-            &format!("listen {port} default_server;{}", second.unwrap_or_default()),
-        )
-        .replace(
+    let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
+    let hosts = [""].into_iter().chain(has_ipv6.then_some("[::]:"));
+    let listen = [port].into_iter().chain(in_use).flat_map(|port| {
+        hosts.clone().map(move |host| format!("listen {host}{port} default_server;"))
+    });
+    let body =
+        include_str!("site.conf").replace("@LISTEN@", &Vec::from_iter(listen).join(" ")).replace(
             "@KIND@",
             if is_php { include_str!("php.conf") } else { include_str!("static.conf") },
         );

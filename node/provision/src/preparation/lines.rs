@@ -63,8 +63,11 @@ impl LinesChange {
             let place = place(&self.group, path)
                 .filter(|_| LinePart::of(path).is_some_and(|(part, _)| parts.contains(&part)))?;
             let before = text_at(&place);
-            let preset =
-                PRESETS.iter().find(|preset| preset.path == path && !is_overridden(preset, files));
+            let preset = PRESETS.iter().find(|preset| {
+                preset.path == path
+                    && !is_overridden(preset, files)
+                    && !line_files::is_displaced(&self.group, preset)
+            });
             let after = match (files.0.get(path), &before) {
                 (Some(text), _) => Some(text.0.clone()),
                 (None, Some(own))

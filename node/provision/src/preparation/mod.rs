@@ -5,7 +5,7 @@
 //! * `request`: what a server must have; `change`: single changes; `turn`: one command at a time
 //! * `kind`: changes for a container or a site; [`model`]: those that make a server like another one; [`front`]: those for the domains of
 //!   a balancer; [`behind`]: those for an outer balancer; [`lines`]: those for a person's own lines
-//! * `apt`: packages; `firewall`: closed ports; [`undo`]: the reverse of it all, for a removed group
+//! * `site_settings`: those for the table `[site]`; `apt`: packages; `firewall`: closed ports; [`undo`]: the reverse of it all, for a removed group
 
 mod apt;
 pub mod behind;
@@ -16,6 +16,7 @@ mod kind;
 pub mod lines;
 pub mod model;
 mod request;
+mod site_settings;
 mod turn;
 pub mod undo;
 
@@ -177,6 +178,7 @@ impl Plan {
             outer.add_to(&mut plan, group)?;
         }
         plan.add_lines(request, config.groups.get(group))?;
+        site_settings::add_to(&mut plan, request)?;
         if changes_nginx || plan.changes.iter().any(Change::is_for_nginx) {
             plan.changes.push(Change::ReloadNginx);
         }
@@ -185,6 +187,12 @@ impl Plan {
                 edit::only_group(&after, group).map_err(unreadable)?.unwrap_or_default();
             if let Some(engine) = config.builds.get(group) {
                 table = edit::with_builds(&table, group, *engine).map_err(unreadable)?;
+            }
+            if request.keeps_config {
+                return Err(format!(
+                    "another tool writes {DEFAULT_CONFIG}. Add these keys to the configuration that it has:{}",
+                    change::indented(&table)
+                ));
             }
             plan.changes.push(Change::Configure { text: after, table });
         }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use baton_api::settings::SettingsView;
 use baton_balancer::domains::certificate::Bundle;
+use baton_host::nginx::site_settings::Hop;
+use baton_protocol::fleet::document::site::SiteSettings;
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::fleet::settings::lines::{LinePart, Lines};
 use baton_protocol::id::GroupName;
@@ -27,6 +29,8 @@ pub struct Blueprint {
     pub like: Option<Model>,
     /// Groups of the mesh, if they are known.
     pub groups: Option<BTreeSet<GroupName>>,
+    /// Whether a person has agreed that domains move here from other groups.
+    pub takes_domains: bool,
 }
 
 /// Work of a server for a group.
@@ -63,6 +67,12 @@ pub struct Request {
     /// Own lines for this server.
     #[serde(default)]
     pub lines: Option<WantedLines>,
+    /// Settings for nginx, with its places on this server; `None` leaves them alone.
+    #[serde(default)]
+    pub site: Option<(SiteSettings, Vec<Hop>)>,
+    /// Whether another tool writes `node.toml`, and would undo a change of it.
+    #[serde(default)]
+    pub keeps_config: bool,
 }
 
 impl Blueprint {
@@ -84,10 +94,18 @@ impl Blueprint {
             domains: settings.domains.clone(),
             certificate: self.certificate.clone(),
             groups: groups.clone(),
+            takes_domains: self.takes_domains,
         };
         let outer = || Outer { behind: settings.behind.clone(), groups: groups.clone() };
         let lines = self.lines.as_ref().filter(|_| !parts.is_empty());
+        let hops = Hop::all(
+            settings.kind,
+            (!settings.domains.names.is_empty(), settings.behind.is_some()),
+            (role.serves, role.has_domains),
+        );
         Request {
+            keeps_config: false,
+            site: settings.site.clone().map(|site| (site, hops)),
             group: group.clone(),
             port: settings.port,
             kind: settings.kind.filter(|_| role.serves || role.builds),

@@ -1,4 +1,4 @@
-//! Removal of what baton has made on this server for a group that the mesh no longer has. It can be repeated after any interruption.
+//! Removal of what baton has made on this server for a group that the mesh no longer has, or for a role that the server has lost. It can be repeated after any interruption.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use baton_files::image;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::{BalancerKind, Config, directory_of, edit};
 use baton_host::line_files::{self, PRESETS, place, text_at};
+use baton_host::nginx::site_settings::Hop;
 use baton_host::preparation_records::{Unfinished, Written};
 use baton_host::site;
 use baton_protocol::fleet::settings::definition::GroupKind;
@@ -39,6 +40,19 @@ pub struct Kept {
     pub packages: Vec<String>,
     /// Whether the daemon has started again for a new `node.toml`.
     pub has_reloaded: bool,
+    /// Whether the server still has a role in the group.
+    pub has_role: bool,
+}
+
+/// Roles that a server keeps in a group.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Staying {
+    /// Whether it runs the service.
+    pub service: bool,
+    /// Whether it is a balancer, or has its own nginx behind one.
+    pub front: bool,
+    /// Whether it builds the releases.
+    pub builds: bool,
 }
 
 struct Undo<'a> {
@@ -47,17 +61,20 @@ struct Undo<'a> {
     kept: Kept,
 }
 
-/// Undoes the preparation for a removed group whose service has stopped. Blocks, within a runtime.
+/// Undoes the preparation for a group whose service has stopped. If the group exists, a part `stays`. Blocks, within a runtime.
 ///
 /// # Errors
 /// A file cannot be deleted, or a program fails.
-pub fn undo(group: &GroupName) -> Result<Kept, String> {
+pub fn undo(group: &GroupName, stays: Option<Staying>) -> Result<Kept, String> {
     let _lock = super::turn::lock()?;
     let mut undo = Undo { group, config: config_in(&config_text()?)?, kept: Kept::default() };
-    if Path::new(systemd::UNITS).join(follower_unit(group)).exists() {
+    if stays.is_none() && Path::new(systemd::UNITS).join(follower_unit(group)).exists() {
         baton_deploy::follow::uninstall(group).map_err(|failed| failed.message)?;
     }
-    let (has_site, has_front) = (undo.remove_site()?, undo.remove_front()?);
+    let stays = stays.unwrap_or_default();
+    undo.kept.has_role = stays.service || stays.front || stays.builds;
+    let (has_site, has_front) =
+        (stays.service || undo.remove_site()?, stays.front || undo.remove_front()?);
     if !included(group).is_empty() && kind::has_program("nginx") {
         undo.note_package("nginx");
         reload_nginx()?;
@@ -73,25 +90,33 @@ pub fn undo(group: &GroupName) -> Result<Kept, String> {
     ];
     lines
         .iter()
-        .filter(|place| fs::remove_dir(place).is_err() && place.exists())
+        .filter(|place| {
+            !stays.service && !stays.front && fs::remove_dir(place).is_err() && place.exists()
+        })
         .for_each(|place| undo.keep(place));
-    undo.remove_certificates()?;
-    undo.remove_images()?;
-    for place in caches::places(group) {
-        if place.is_dir() {
-            fs::remove_dir_all(&place).map_err(at(&place))
-        } else {
-            delete(&place)
-        }?;
+    if !stays.front {
+        undo.remove_certificates()?;
+    }
+    if !stays.service && !stays.builds {
+        undo.remove_images()?;
+        for place in caches::places(group) {
+            if place.is_dir() {
+                fs::remove_dir_all(&place).map_err(at(&place))
+            } else {
+                delete(&place)
+            }?;
+        }
     }
     // The daemon has deleted the releases, and only an empty directory goes here.
     service_directories().for_each(|service| _ = fs::remove_dir(service));
-    undo.list_data();
+    if !stays.service {
+        undo.list_data();
+    }
     [Unfinished::path(group), baton_host::follower_state::path(Path::new(DATA_DIR), group)]
         .iter()
         .try_for_each(|file| delete(file))?;
     // As long as `node.toml` names the group, a repeated command finds this server.
-    undo.remove_configuration(has_front)?;
+    undo.remove_configuration(Staying { front: has_front, ..stays })?;
     Ok(undo.kept)
 }
 
@@ -199,7 +224,12 @@ impl Undo<'_> {
                 .trim_end_matches(|sign: char| sign.is_ascii_digit() || sign == '.')
                 == log.to_string_lossy()
         });
-        let all = Vec::from_iter(unchanged.chain(logs).chain(included(group)));
+        let hops = [Hop::Domain, Hop::Site { kind: site::Site::Php, is_first: true }];
+        let settings = hops
+            .iter()
+            .flat_map(|hop| hop.differing(group, &Default::default()))
+            .map(|(path, _)| path);
+        let all = Vec::from_iter(unchanged.chain(settings).chain(logs).chain(included(group)));
         // A person's other site or a file that stays may need a file, such as that of the passwords.
         let mut borrowed = if all.is_empty() { String::new() } else { nginx_files()? };
         let staying = line_files::here(group)
@@ -308,14 +338,19 @@ impl Undo<'_> {
         );
     }
 
-    fn remove_configuration(&mut self, has_front: bool) -> Result<(), String> {
+    fn remove_configuration(&mut self, stays: Staying) -> Result<(), String> {
         let (group, before) = (self.group, config_text()?);
         let unreadable = |error| format!("{DEFAULT_CONFIG}: {error}");
-        let mut after = edit::without_entry(&before, "builds", group).map_err(unreadable)?;
-        if !has_front {
+        let mut after = before.clone();
+        if !stays.service && !stays.builds {
+            after = edit::without_entry(&after, "builds", group).map_err(unreadable)?;
+        }
+        if !stays.front {
             after = edit::without_entry(&after, "balancer.nginx", group).map_err(unreadable)?;
         }
-        if let Some(table) = edit::only_group(&before, group).map_err(unreadable)? {
+        if let Some(table) =
+            edit::only_group(&before, group).map_err(unreadable)?.filter(|_| !stays.service)
+        {
             let kinds = [GroupKind::Static, GroupKind::Php, GroupKind::Docker, GroupKind::Podman];
             if kinds
                 .iter()

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_api::health::LocalSetup;
 use baton_balancer::program;
 use baton_host::config::Config;
+use baton_host::nginx::site_settings::Hop;
 use baton_host::{follower_state, line_files, site};
+use baton_protocol::fleet::document::site::SiteSettings;
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::fleet::settings::lines::{LinePart, Lines};
 use baton_protocol::id::GroupName;
@@ -24,6 +26,8 @@ struct Wanted {
     /// Lines of the group, if this server can read them.
     lines: Option<Lines>,
     parts: BTreeSet<LinePart>,
+    site: SiteSettings,
+    hops: Vec<Hop>,
 }
 
 impl Setup {
@@ -48,6 +52,15 @@ impl Setup {
                 }),
                 lines: node.lines(name),
                 parts: group.line_parts(own),
+                site: definition.map(|definition| definition.site.clone()).unwrap_or_default(),
+                hops: definition
+                    .map(|definition| {
+                        crate::monitor::fit::hops(
+                            definition,
+                            (group.members.contains_key(&own), group.names_balancer(own)),
+                        )
+                    })
+                    .unwrap_or_default(),
             };
             (name.clone(), wanted)
         });
@@ -109,7 +122,10 @@ impl Wanted {
             ]
             .concat()
         });
-        let files = files.into_iter().flatten().filter(|file| !file.exists()).chain(lines);
+        let settings =
+            self.hops.iter().flat_map(|hop| hop.differing(group, &self.site)).map(|(path, _)| path);
+        let files =
+            files.into_iter().flatten().filter(|file| !file.exists()).chain(lines).chain(settings);
         programs
             .chain(php)
             .map(str::to_owned)

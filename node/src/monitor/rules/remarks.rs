@@ -102,6 +102,9 @@ impl Notices {
         {
             self.advice(site.lines(&Reader::default()).concat());
         }
+        for server in &group.settings.leaving {
+            self.advice(format!("{name}: {server} is to leave, and serves until its turn: baton restart -g {name} --server {server}"));
+        }
         if !group.outdated.is_empty() {
             let names = named(&group.outdated);
             let text = format!(
@@ -160,8 +163,13 @@ impl Notices {
         let status = &seen.status;
         for (group, servers) in &status.uncleared {
             let servers = named(&Vec::from_iter(servers.iter().map(String::as_str)));
+            let cause = if status.groups.iter().any(|view| view.name == *group) {
+                "has lost servers"
+            } else {
+                "was removed"
+            };
             self.activity(format!(
-                "{group} was removed, and its service has not stopped yet on {servers}"
+                "{group} {cause}, and its service has not stopped yet on {servers}"
             ));
         }
         for it in &status.spreading {

@@ -1,6 +1,7 @@
 //! Handlers of the API, and what they share.
 
 pub(crate) mod builds;
+pub(crate) mod documents;
 pub(crate) mod events;
 pub(crate) mod groups;
 pub(crate) mod lines;

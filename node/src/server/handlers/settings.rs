@@ -55,7 +55,7 @@ pub(crate) async fn define(
         behind,
         person,
     } = body;
-    let layout = Layout { port, second_port, persist, kind, separate_files };
+    let layout = Layout { port, second_port, persist, kind, separate_files, ..Layout::default() };
     operate(
         &node,
         Operation::DefineGroup {

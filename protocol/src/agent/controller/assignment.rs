@@ -53,6 +53,12 @@ pub struct Assignment {
     pub persist: Vec<String>,
     /// Way to the second slot, by the node's present configuration.
     pub side_by_side: Option<SideBySide>,
+    /// Whether each slot is to give up its port.
+    pub moving_slots: [bool; 2],
+    /// Whether the group's definition has no second port.
+    pub loses_second: bool,
+    /// Whether the node's turn takes it out of the group.
+    pub leaves: bool,
     /// Release that the log records for this node.
     pub running: Option<ReleaseId>,
     /// Instance that a blue-green rollout needs beside that one.

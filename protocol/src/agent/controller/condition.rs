@@ -76,6 +76,8 @@ impl ServiceController {
             ServiceState::Preparing { .. } => self.steady_condition(now),
             ServiceState::Draining(drain) => moving(&drain.in_words("draining")),
             ServiceState::Stopping => moving("stopping"),
+            ServiceState::Vacant if self.assignment.leaves => moving("leaving the group"),
+            ServiceState::Vacant => moving("changing its port"),
             ServiceState::Starting => moving(STARTING),
             // Reported with the proof, not after it, so that the next permit can follow as soon as the log has it.
             ServiceState::Probing { proven: true, .. } => Condition::Available,

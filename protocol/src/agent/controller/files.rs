@@ -12,7 +12,9 @@ impl ServiceController {
     /// Whether `release` replaces the running one by a switch. With hooks, the server asks for a drain nevertheless.
     pub(super) fn switches_to(&self, library: &ReleaseManager, release: ReleaseId) -> bool {
         let specs = [self.active.spec(library), library.service(release)];
-        specs.iter().all(|spec| spec.is_some_and(|it| it.is_files)) && !self.assignment.has_hooks
+        specs.iter().all(|spec| spec.is_some_and(|it| it.is_files))
+            && !self.assignment.has_hooks
+            && !self.assignment.leaves
     }
 
     /// Has the upcoming release copied while another server takes its turn, once the release is checked and has all its static files.

@@ -13,7 +13,7 @@
 //!   ready; `visit`: whether its pages work
 //! * `instance`: the service in one slot; `side_by_side`: the new instance starts first, and takes over; `spare`: the instance
 //!   before and after its time in service; `assets`: static files of two releases; `workers`: processes without requests;
-//!   `files`: releases without a process; `settings`: revisions of the group's settings
+//!   `files`: releases without a process; `settings`: revisions of the group's settings; `vacancy`: a new port, or the end in the group
 
 pub(crate) mod ailment;
 mod assets;
@@ -35,6 +35,7 @@ mod state;
 mod supervision;
 pub(super) mod timing;
 mod traffic;
+mod vacancy;
 mod visit;
 mod weight;
 pub mod withdrawal;

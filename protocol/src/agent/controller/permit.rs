@@ -55,7 +55,8 @@ impl ServiceController {
         let known = self.active.process != Process::Unknown;
         let may_ask = known
             && at.library.is_startable(held.release)
-            && self.assignment.access == Access::Open;
+            && self.assignment.access == Access::Open
+            && !self.awaits_port_of_files();
         let Some(incarnation) = at.incarnation.filter(|_| may_ask) else { return };
         let has_visited = !untouched || self.has_visited_old(at, held);
         if untouched && self.journal.step != JournalStep::Asked(held.id, incarnation) {

@@ -127,6 +127,9 @@ impl ServiceController {
     }
 
     pub(super) fn record_and_start(&mut self) {
+        if self.stays_vacant() {
+            return self.enter(ServiceState::Vacant);
+        }
         if let Some((release, permit)) = self.moving_under().map(|held| (held.release, held.id)) {
             self.aim_at(Some(release));
             self.renewed = Some(permit);

@@ -24,6 +24,7 @@ impl ServiceController {
         let is_failing = self.active.process.is_failing();
         match self.assignment.side_by_side {
             _ if self.moving_under().is_some_and(|held| held.prepares) => true,
+            _ if self.assignment.leaves => false,
             None => false,
             // A failing instance would answer the probes that are meant for the other one.
             Some(SideBySide::Socket) => !is_failing,

@@ -163,11 +163,21 @@ impl ServiceController {
 
     /// Returns the release that the spare slot is to run. Only a permit or a switch brings a new one there.
     fn wanted_spare(&self, now: Instant) -> Option<ReleaseId> {
+        if self.is_moving(self.spare.slot) && (self.is_spare_empty() || self.is_spare_dispensable())
+        {
+            return None;
+        }
         if let ServiceState::Preparing { cleared, .. } = self.state {
             return self.target.filter(|_| cleared);
         }
         self.switched_to()
             .or(self.spare_release().filter(|release| self.keeps_spare(now, *release)))
+    }
+
+    /// Whether the spare may give way to a new port: it fails, or is only kept for a quick rollback.
+    fn is_spare_dispensable(&self) -> bool {
+        self.spare.process.is_failing()
+            || (self.assignment.attempt.is_none() && self.switched_to().is_none())
     }
 
     /// Returns whether a spare that runs `release` is still needed.

@@ -43,6 +43,8 @@ pub(super) enum ServiceState {
     /// The balancers send no new requests, and running ones end.
     Draining(Drain),
     Stopping,
+    /// The slot is drained, and waits for its new port, or until the server has left the group.
+    Vacant,
     Starting,
     /// The target release runs, and has to prove that it is ready.
     Probing {
@@ -89,6 +91,7 @@ impl ServiceState {
                 | Self::Draining { .. }
                 | Self::Probing { .. }
                 | Self::Recording(Start)
+                | Self::Vacant
         );
         match self {
             Self::Steady => {
@@ -110,7 +113,8 @@ impl ServiceState {
             Self::Draining { .. } => {
                 next_is_steady || replaces || matches!(next, Self::Stopping | Self::Failed { .. })
             }
-            Self::Stopping => matches!(next, Self::Recording(Start)),
+            Self::Stopping => matches!(next, Self::Recording(Start) | Self::Vacant),
+            Self::Vacant => next_is_steady || replaces,
             Self::Starting => {
                 next_is_steady || matches!(next, Self::Probing { .. } | Self::Failed { .. })
             }
@@ -128,6 +132,7 @@ impl ServiceState {
                 | Self::Draining { .. }
                 | Self::Probing { .. }
                 | Self::Failed { .. }
+                | Self::Vacant
         )
     }
 
@@ -145,6 +150,7 @@ impl ServiceState {
             Self::Recording(AfterRecording::Move { .. } | AfterRecording::Start)
             | Self::Draining { .. }
             | Self::Stopping
+            | Self::Vacant
             | Self::Starting => false,
         }
     }
@@ -170,6 +176,7 @@ impl ServiceController {
             ServiceState::Preparing { since, cleared } => self.preparing(at, since, cleared),
             ServiceState::Draining(drain) => self.draining(at, drain),
             ServiceState::Stopping => self.stopping(),
+            ServiceState::Vacant => self.vacant(at),
             ServiceState::Starting => self.starting(at),
             ServiceState::Probing { since, .. } => self.probing(at, since),
             ServiceState::Failed { reason, told } => self.failed(at, reason, told),

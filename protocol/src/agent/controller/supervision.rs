@@ -126,14 +126,14 @@ impl ServiceController {
     fn tell_outdated(&mut self, at: Context<'_>) {
         let Some(incarnation) = at.incarnation.filter(|_| self.is_misstated()) else { return };
         if self.repeat_due(at.now) {
-            let (group, changed) = (self.group.clone(), self.active.outdated.clone());
+            let (group, changed) = (self.group.clone(), self.outdated());
             self.propose(Command::Outdated { group, changed, incarnation });
         }
     }
 
     fn is_misstated(&self) -> bool {
         let running = matches!(self.active.process, Process::Running { .. });
-        running && self.active.outdated != self.assignment.outdated
+        running && self.outdated() != self.assignment.outdated
     }
 
     fn enroll(&mut self, at: Context<'_>) {

@@ -56,6 +56,7 @@ impl ServiceController {
                 [Some(self.repeat_at), self.active.restart.due(), None]
             }
             ServiceState::Failed { .. } => [Some(self.repeat_at), self.active.restart.due(), None],
+            ServiceState::Vacant => [Some(at.now.after(CHECK_EVERY)), None, None],
             ServiceState::Recording(AfterRecording::Ask) => [self.active.restart.due(), None, None],
             ServiceState::Recording(_) | ServiceState::Stopping | ServiceState::Starting => {
                 [None; 3]

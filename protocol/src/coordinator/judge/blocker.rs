@@ -155,7 +155,8 @@ impl<'a> RolloutEvaluation<'a> {
         let task = self.rollout.due_task().filter(|_| {
             self.rollout.awaits_first_task() || self.awaited(self.rollout.release).is_empty()
         })?;
-        let left = self.group.present().filter(|node| !task.servers.done.contains(node));
+        let left =
+            self.fleet.task_servers(self.name).filter(|node| !task.servers.done.contains(node));
         let (node, other) = left
             .flat_map(|node| self.fleet.permits_of(node))
             .find_map(|it| Some((it.node, it.task()?)))?;

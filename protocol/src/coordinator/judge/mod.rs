@@ -280,7 +280,9 @@ impl<'a> RolloutEvaluation<'a> {
         new.map(|(node, _)| *node).filter(move |node| {
             let may_start =
                 self.fleet.lack(self.group, *node).is_none_or(|lack| lack == Lack::Comparison);
-            may_start && !self.fleet.is_shut_out(self.name, *node)
+            may_start
+                && !self.fleet.is_shut_out(self.name, *node)
+                && !self.fleet.is_left_out(self.name, *node)
         })
     }
 

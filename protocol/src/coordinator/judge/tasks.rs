@@ -22,7 +22,8 @@ impl RolloutEvaluation<'_> {
         }
         let is_running =
             self.fleet.task_permit(self.name).is_some() && !mutant::active(Mutant::TaskTwice);
-        let task = self.group.present().find(|node| !is_running && self.can_run_task(*node));
+        let task =
+            self.fleet.task_servers(self.name).find(|node| !is_running && self.can_run_task(*node));
         Decision { task, ..self.decision() }
     }
 
@@ -30,7 +31,8 @@ impl RolloutEvaluation<'_> {
     pub(super) fn task_obstacle(self) -> Option<String> {
         let task =
             self.rollout.due_task().filter(|it| it.title.each_server && !self.rollout.is_back())?;
-        let mut left = self.group.present().filter(|node| !task.servers.done.contains(node));
+        let mut left =
+            self.fleet.task_servers(self.name).filter(|node| !task.servers.done.contains(node));
         let node = self.called(left.find(|node| self.is_silent(*node))?);
         Some(format!(
             "the task {} is still to run on {node}, which is silent; bring it back, or go on without it: baton server quarantine {node} -g {}",

@@ -9,8 +9,10 @@ use crate::behind::Behind;
 use crate::codec::Field;
 use crate::domain::Domain;
 use crate::fleet::Fleet;
+use crate::fleet::document::site::SiteSettings;
 use crate::fleet::event::{Event, Refusal};
 use crate::id::{GroupName, NodeId};
+use crate::level::Level;
 use crate::limits::{DOMAINS_MAX, PATH_COMPONENT_BYTES_MAX, PERSIST_MAX, WATCHERS_MAX};
 use crate::trust::certificate::MemberRole;
 
@@ -35,6 +37,9 @@ pub struct Definition {
     /// Paths in containers whose databases a deployment may discard. An order adds to them, or revokes all with an empty set.
     #[serde(default, with = "Field::<6>")]
     pub disposable: Option<BTreeSet<String>>,
+    /// Settings for nginx, which only a whole document changes.
+    #[serde(default, with = "Field::<6>")]
+    pub site: SiteSettings,
 }
 
 /// Domains for which a person's command sets up each balancer. No daemon takes one from here, because that takes the rights of root.
@@ -95,6 +100,9 @@ pub struct Layout {
     /// Whether each server is meant to have its own files in `persist`; `None` if nobody has said so.
     #[serde(default, with = "Field::<5>")]
     pub separate_files: Option<bool>,
+    /// Whether the service keeps the directory that it has got for `persist`. Builds have written that path into their files.
+    #[serde(default, with = "Field::<6>")]
+    pub keeps_directory: bool,
 }
 
 /// Kind of service that needs more of a server than baton itself.
@@ -160,15 +168,13 @@ impl Definition {
             domains: self.domains.clone(),
             behind: self.behind.clone(),
             disposable: self.disposable.clone(),
+            site: self.site.clone(),
             ..Self::default()
         }
     }
 
     /// Checks that the other parts fit an outer balancer, if there is one.
-    ///
-    /// # Errors
-    /// They do not, for the returned reason.
-    pub fn check_behind(&self) -> Result<(), String> {
+    fn check_behind(&self, level: Level) -> Result<(), String> {
         let Some(behind) = &self.behind else { return Ok(()) };
         if !self.balancers.is_empty()
             || self.domains.as_ref().is_some_and(|it| !it.names.is_empty())
@@ -178,7 +184,9 @@ impl Definition {
         if self.layout.kind.is_some_and(GroupKind::is_site) {
             return Err("the nginx of a site keeps its port open in a deployment, and needs no --behind. Let your balancer send to --port".to_owned());
         }
-        behind.check([self.layout.port, self.layout.second_port])
+        // A group that gives up its own nginx has one slot before that.
+        let only = self.layout.port.filter(|_| level >= Level::SIXTH);
+        behind.check([self.layout.port, self.layout.second_port.or(only)])
     }
 
     fn check_disposable(&self) -> Result<(), String> {
@@ -262,7 +270,7 @@ impl Layout {
     }
 
     /// Returns whether a service that runs with `self` would lose a port by `next`.
-    fn moves_to(&self, next: &Self) -> bool {
+    pub(in crate::fleet) fn moves_to(&self, next: &Self) -> bool {
         [(self.port, next.port), (self.second_port, next.second_port)]
             .iter()
             .any(|(old, new)| old.is_some() && old != new)
@@ -270,31 +278,25 @@ impl Layout {
 }
 
 impl Fleet {
-    pub(super) fn define(&mut self, order: &DefinitionOrder) -> Result<Vec<Event>, Refusal> {
+    pub(in crate::fleet) fn define(
+        &mut self,
+        order: &DefinitionOrder,
+    ) -> Result<Vec<Event>, Refusal> {
         let DefinitionOrder { group: name, added, .. } = order;
         let group = self.groups.get(name);
         let before = group.and_then(|it| it.settings.definition.clone()).unwrap_or_default();
         let definition = before.clone().and(added);
-        definition.layout.check().map_err(Refusal::Order)?;
-        definition.check_behind().map_err(Refusal::Order)?;
-        definition.check_disposable().map_err(Refusal::Order)?;
-        if let Some(watcher) = group
-            .and_then(|it| it.watchers.first())
-            .filter(|_| before.behind.is_none() && added.behind.is_some())
-        {
-            return Err(Refusal::Order(format!(
-                "{name} has its balancer on {}, and needs no --behind",
-                self.called(*watcher)
-            )));
-        }
-        if definition.balancers.len() > WATCHERS_MAX {
-            return Err(Refusal::Limit(format!("a group has at most {WATCHERS_MAX} balancers")));
-        }
+        self.check_definition(name, &before, &definition)?;
         if before.layout.moves_to(&definition.layout)
             && group.is_some_and(|it| it.counted().next().is_some())
         {
+            let way = if self.level >= Level::SIXTH {
+                "Replace its document, or use: baton group set"
+            } else {
+                "Create another group with the new port"
+            };
             return Err(Refusal::Order(format!(
-                "{name} is in service, and all its servers would change their port at once. Create another group with the new port"
+                "{name} is in service, and all its servers would change their port at once. {way}"
             )));
         }
         self.check_named(name, added)?;
@@ -308,14 +310,42 @@ impl Fleet {
         {
             group.balancers.ask(index, &domains.names);
         }
-        for node in &added.servers {
-            self.member_mut(*node)?.admitted_to.insert(name.clone());
-        }
+        self.admit_named(name, &added.servers)?;
         Ok(vec![Event::GroupChanged(name.clone())])
     }
 
+    /// Checks that the parts of a definition fit each other.
+    pub(in crate::fleet) fn check_definition(
+        &self,
+        name: &GroupName,
+        before: &Definition,
+        definition: &Definition,
+    ) -> Result<(), Refusal> {
+        let group = self.groups.get(name);
+        definition.layout.check().map_err(Refusal::Order)?;
+        definition.check_behind(self.level).map_err(Refusal::Order)?;
+        definition.check_disposable().map_err(Refusal::Order)?;
+        if let Some(watcher) = group
+            .and_then(|it| it.watchers.first())
+            .filter(|_| before.behind.is_none() && definition.behind.is_some())
+        {
+            return Err(Refusal::Order(format!(
+                "{name} has its balancer on {}, and needs no --behind",
+                self.called(*watcher)
+            )));
+        }
+        if definition.balancers.len() > WATCHERS_MAX {
+            return Err(Refusal::Limit(format!("a group has at most {WATCHERS_MAX} balancers")));
+        }
+        definition.site.check().map_err(Refusal::Order)
+    }
+
     /// Checks that the tokens of the named servers allow them the group.
-    fn check_named(&self, name: &GroupName, added: &Definition) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_named(
+        &self,
+        name: &GroupName,
+        added: &Definition,
+    ) -> Result<(), Refusal> {
         let builder = match &added.builder {
             Some(Builder::Server(node)) => Some(node),
             _ => None,
@@ -344,7 +374,11 @@ impl Fleet {
     }
 
     /// Refuses a port that another defined group has on one of the servers.
-    fn check_ports_free(&self, name: &GroupName, definition: &Definition) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_ports_free(
+        &self,
+        name: &GroupName,
+        definition: &Definition,
+    ) -> Result<(), Refusal> {
         let ports = |it: &Definition| {
             [it.layout.port, it.layout.second_port, it.behind.as_ref().map(|it| it.port)]
                 .into_iter()

@@ -153,6 +153,7 @@ impl Settings {
     /// Forgets a server that has left the group.
     pub(in crate::fleet) fn forget(&mut self, node: NodeId) {
         self.parity.remove(&node);
+        self.edits.leaving.remove(&node);
         if let Some(definition) = &mut self.definition {
             definition.servers.remove(&node);
         }
@@ -193,6 +194,28 @@ impl Fleet {
     pub fn is_shut_out(&self, name: &GroupName, node: NodeId) -> bool {
         self.groups.get(name).is_some_and(|it| !it.settings.keys.is_empty())
             && !self.may_read(name, node)
+    }
+
+    /// Returns whether `node` has never been ready, and cannot read the variables. A first deployment waits for keys that are on their way.
+    pub fn is_left_out(&self, name: &GroupName, node: NodeId) -> bool {
+        self.groups.get(name).is_some_and(|group| {
+            self.level >= crate::level::Level::SIXTH
+                && group
+                    .members
+                    .get(&node)
+                    .is_some_and(|member| member.standing == crate::fleet::group::Standing::New)
+                && (self.is_shut_out(name, node)
+                    || (group.stable.is_some() && !group.settings.is_open_to(node)))
+        })
+    }
+
+    /// Returns the servers that run the tasks of a group.
+    pub fn task_servers<'a>(&'a self, name: &'a GroupName) -> impl Iterator<Item = NodeId> + 'a {
+        self.groups
+            .get(name)
+            .into_iter()
+            .flat_map(|group| group.present())
+            .filter(move |node| !self.is_left_out(name, *node))
     }
 
     /// Returns the copies of a new key that the log keeps.

@@ -1,6 +1,6 @@
 //! Settings of a group that live in the log (rules Settings and Secrets of `docs/safety.md`).
 //!
-//! * [`definition`]: servers, ports and `persist`, which hold at once
+//! * [`definition`]: servers, ports and `persist`, as the log stores them
 //! * [`revision`]: `vars` and variables, which a rollout brings to the servers; `activation`: that rollout
 //! * [`keys`]: who can read the variables; [`edit`]: a person's change, before it is encrypted
 //! * `builds`: the variables of a build, and whether an earlier build had the same values
@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{Field, Variant};
 use crate::fleet::Fleet;
+use crate::fleet::document::replacement::{Edits, Replacement};
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::id::{GroupName, KeyId, LogIndex, NodeId, RevisionId};
@@ -67,6 +68,9 @@ pub struct Settings {
     /// Comparison of each server with the group, from when it was new.
     #[serde(with = "Field::<6>")]
     parity: BTreeMap<NodeId, Parity>,
+    /// Traces of the changes of the group's document.
+    #[serde(with = "Field::<6>")]
+    pub edits: Edits,
 }
 
 /// Command about the settings of a group.
@@ -82,6 +86,8 @@ pub enum SettingsCommand {
     Lines(#[serde(with = "Variant::<6>")] LinesOrder),
     /// States whether a new server may start.
     Parity(#[serde(with = "Variant::<6>")] ParityReport),
+    /// Replaces the document of a group.
+    Replace(#[serde(with = "Variant::<6>")] Box<Replacement>),
 }
 
 impl Settings {
@@ -150,6 +156,7 @@ impl Settings {
             // Nobody can read them there, so new servers wait until a person gives them again.
             lines: self.lines.clone(),
             parity: BTreeMap::new(),
+            edits: Edits::default(),
         }
     }
 }
@@ -162,7 +169,10 @@ impl Fleet {
         command: &SettingsCommand,
     ) -> Result<Vec<Event>, Refusal> {
         match command {
-            SettingsCommand::Define(order) => self.define(order),
+            SettingsCommand::Define(order) => {
+                self.edit(&order.group, None, |fleet| fleet.define(order))
+            }
+            SettingsCommand::Replace(order) => self.replace(order),
             SettingsCommand::Change(change) => self.change_settings(index, verified, change),
             SettingsCommand::Share(group, keys) => self.share_keys(group, keys),
             SettingsCommand::Lines(order) => self.set_lines(order),

@@ -173,3 +173,11 @@ fn the_page_and_the_schema_of_baton_toml_are_current() {
                         [node.toml](node-toml.md).";
     compare_both("baton.toml", introduction, &tables(service::EXAMPLE, takes_type));
 }
+
+#[test]
+fn the_schema_of_a_groups_file_is_current() {
+    let schema = schemars::generate::SchemaSettings::draft07()
+        .into_generator()
+        .into_root_schema_for::<baton_protocol::fleet::document::Document>();
+    compare("group-toml.schema.json", &format!("{:#}\n", schema.to_value()));
+}

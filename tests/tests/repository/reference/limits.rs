@@ -85,6 +85,8 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("protocol/src/fleet/group.rs", "FREEZE_WINDOWS_MAX", Count, "freeze windows of a group"),
         ("protocol/src/limits.rs", "WATCHERS_MAX", Count, "servers that read a balancer of one group"),
         ("protocol/src/limits.rs", "DOMAINS_MAX", Count, "domains of one group"),
+        ("protocol/src/fleet/document/text.rs", "DOCUMENT_BYTES_MAX", Bytes, "size of the file of a group"),
+        ("protocol/src/fleet/document/site.rs", "CDN_NETWORKS_MAX", Count, "networks of a CDN"),
         ("protocol/src/domain.rs", "DOMAIN_BYTES_MAX", Bytes, "length of a domain"),
         ("node/balancer/src/domains/certificate.rs", "FILE_BYTES_MAX", Bytes, "size of a file of `--certificate`"),
         ("protocol/src/agent/certificate.rs", "ATTEMPTS_AN_HOUR_MAX", Count, "attempts of a balancer to get one certificate, in an hour"),

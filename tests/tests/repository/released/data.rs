@@ -11,6 +11,7 @@ use baton_protocol::codec;
 use baton_protocol::consensus::{CommittedEntry, Input, LogEntry, Output, Voter, VoterConfig};
 use baton_protocol::disk::Key;
 use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::document::Document;
 use baton_protocol::fleet::rollout::RolloutPhase;
 use baton_protocol::id::NodeId;
 use baton_protocol::level::Level;
@@ -50,6 +51,21 @@ fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 
 /// Compares a state, and the releases of `web1`, with what the released program has shown.
 fn assert_whole(frozen: &Frozen, fleet: &Fleet) {
+    for (name, group) in fleet.groups() {
+        let printed = Document::from_toml(&fleet.document(name).to_toml()).unwrap();
+        let order = fleet
+            .replacement(
+                (&printed, fleet.document_generation(name)),
+                |_| Err(String::new()),
+                String::new(),
+            )
+            .unwrap();
+        assert_eq!(fleet.commands_for(&order), Ok(Vec::new()), "its own document changes {name}");
+        assert_eq!(
+            (order.definition, &order.policy),
+            (group.settings.definition.clone().unwrap_or_default(), &group.policy)
+        );
+    }
     let shown = |command: &str, field: &str| -> Vec<String> {
         let all = frozen.shown(command);
         let mut all: Vec<_> = all

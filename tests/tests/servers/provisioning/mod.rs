@@ -13,7 +13,7 @@ use crate::groups::typed;
 const PHP: &str = "nginx php-fpm php-cli php-curl php-gd php-intl php-mbstring php-mysql php-pgsql php-sqlite3 php-xml php-zip";
 
 /// Starts bare servers with a mirror and an authority, for which `shop.example` leads to `front`.
-fn bare(servers: &[&str], front: &str) -> Option<Lab> {
+pub(crate) fn bare(servers: &[&str], front: &str) -> Option<Lab> {
     let mut lab = Lab::start_with(System::Surroundings, [LAPTOP])?;
     lab.switch_to(System::Bare).and_then(|()| lab.add(servers.iter().copied())).unwrap();
     let laptop = lab.set_up_laptop(&uncompressed_package());
@@ -23,7 +23,7 @@ fn bare(servers: &[&str], front: &str) -> Option<Lab> {
     Some(lab)
 }
 
-fn deploy(lab: &Lab, group: &str) {
+pub(crate) fn deploy(lab: &Lab, group: &str) {
     typed(
         lab,
         &format!(

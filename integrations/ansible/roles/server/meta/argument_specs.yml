@@ -48,3 +48,14 @@ argument_specs:
             all.
         type: dict
         default: {}
+      baton_documents:
+        description:
+          - Groups, each as a dictionary or as the text that C(baton group show) prints.
+          - The role installs and writes what this server needs for its part in each, such as Docker, or nginx with the domains.
+        type: list
+        elements: raw
+        default: []
+      baton_allow_removal:
+        description: Whether these documents may close a domain or a port on this server, or move a domain between groups.
+        type: bool
+        default: false

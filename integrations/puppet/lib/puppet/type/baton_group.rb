@@ -1,5 +1,6 @@
 # frozen_string_literal: true
 
+require 'puppet/parameter/boolean'
 require_relative '../../puppet_x/baton_mesh'
 
 Puppet::Type.newtype(:baton_group) do
@@ -11,6 +12,22 @@ Puppet::Type.newtype(:baton_group) do
 
   newparam(:name, namevar: true) do
     desc 'Name of the group. Setting a property creates the group.'
+  end
+
+  newproperty(:document) do
+    desc 'The whole group, as a hash or as the text of `baton group show`. What it leaves out gets its default.'
+
+    def insync?(_current)
+      (@difference = provider.whole.difference).nil?
+    end
+
+    def change_to_s(*)
+      @difference
+    end
+  end
+
+  newparam(:allow_removal, boolean: true, parent: Puppet::Parameter::Boolean) do
+    desc 'Whether `document` may take away servers, balancers, domains, ports and paths.'
   end
 
   {
@@ -131,5 +148,11 @@ Puppet::Type.newtype(:baton_group) do
     newvalues(true, false)
   end
 
+  validate do
+    others = properties.map(&:name) - %i[document vars]
+    raise ArgumentError, "document has all settings: move #{others.join(', ')} into it" if self[:document] && others.any?
+  end
+
   autorequire(:baton_member) { ['baton'] }
+  autorequire(:baton_preparation) { catalog.resources.select { |other| other.type == :baton_preparation }.map(&:title) }
 end

@@ -19,8 +19,13 @@ Puppet::Type.type(:baton_group).provide(:cli) do
     define_method("#{property}=") { |value| (@changes ||= {})[property] = value }
   end
 
+  def whole
+    BatonMesh::Document.new(resource[:document], name: name, allow_removal: resource[:allow_removal])
+  end
+
   def flush
-    BatonMesh::Policy.set(name, @changes)
+    whole.apply if @changes.delete(:document)
+    BatonMesh::Policy.set(name, @changes) if @changes.any?
     @changes = @policy = nil
   end
 

@@ -1,0 +1,278 @@
+//! Course of each change of a group, for `create`, `set` and `apply` alike.
+//!
+//! The machine at which the command is typed has the person's `ssh`. It asks for consent, prepares the servers, and cleans up in the end.
+//! In between, a server gives the order and waits for its effect.
+
+use std::collections::BTreeSet;
+
+use baton_api::caller::person;
+use baton_api::document::{DocumentRequest, DocumentView};
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::view::{GroupView, Status};
+use baton_protocol::fleet::document::Document;
+use baton_protocol::fleet::document::preview::Preview;
+use baton_protocol::fleet::document::values::Spelled as _;
+use baton_protocol::fleet::policy::PolicyChange;
+use baton_protocol::id::{GroupName, NodeName};
+use baton_protocol::level::Level;
+
+use super::options::Options;
+use super::order::Applied;
+use crate::laptop::relay::{self, Feed, Relay};
+use crate::options::domain::Merge;
+use crate::options::shared::Shared;
+use crate::provision::lines;
+use crate::provision::preparation::Consent;
+use crate::ssh::mesh::{Mesh, Step};
+
+/// Options by which a person agrees to a change.
+#[derive(Debug, clap::Args)]
+pub struct Approval {
+    #[command(flatten)]
+    pub consent: Consent,
+    /// Let --yes also take a domain from another group, and let a file remove servers, balancers, domains, ports and paths of persist.
+    #[arg(long)]
+    pub allow_removal: bool,
+    /// Generation whose change the person has seen. A laptop passes it to the server.
+    #[arg(long, hide = true)]
+    pub seen_generation: Option<u64>,
+}
+
+/// Origin of the new document.
+pub enum Source {
+    /// `group create`, whose lists add.
+    Create,
+    /// `group set`, with its policy and the paths that leave `persist`.
+    Set(Box<PolicyChange>, BTreeSet<String>),
+    /// `group apply`.
+    File(Box<Document>),
+}
+
+/// Change that a person asks for.
+pub struct Change {
+    pub group: GroupName,
+    pub source: Source,
+    pub options: Options,
+    pub approval: Approval,
+}
+
+/// Change beside the present document.
+pub struct Proposal {
+    pub before: Document,
+    pub after: Document,
+    pub generation: u64,
+    pub preview: Preview,
+}
+
+impl Change {
+    pub fn is_file(&self) -> bool {
+        matches!(self.source, Source::File(_))
+    }
+
+    /// Returns the document that is to replace this one.
+    pub fn applied_to(&self, before: &Document) -> Result<Document, Failed> {
+        let mut after = Document { generation: None, ..before.clone() };
+        match &self.source {
+            Source::Create => {}
+            Source::Set(policy, unkept) => {
+                after.policy = after.policy.after(policy);
+                after.persist.retain(|path| !unkept.contains(path));
+            }
+            Source::File(document) => after.clone_from(document),
+        }
+        self.options.edit(
+            &mut after,
+            if matches!(self.source, Source::Create) { Merge::Add } else { Merge::Replace },
+        )?;
+        Ok(after)
+    }
+
+    /// Asks the mesh what the change would do.
+    pub async fn propose(&self, mesh: &Mesh, status: &Status) -> Result<Proposal, Failed> {
+        let view = status.group(&self.group);
+        let has_documents =
+            status.level.as_ref().is_some_and(|level| Level(level.highest) >= Level::SIXTH);
+        let DocumentView { document: before, generation, .. } = match has_documents {
+            true => mesh.take(Step::Document(self.group.clone())).await?,
+            false if self.is_file() => {
+                return Err(Failed::refused(
+                    "the servers have an older baton, which takes no such file: baton upgrade",
+                ));
+            }
+            false => of_older_baton(&self.group, view),
+        };
+        let after = self.applied_to(&before)?;
+        check_front(view, &before, &after)?;
+        let preview = match has_documents {
+            true => {
+                mesh.take(Step::Preview(Box::new(DocumentRequest {
+                    document: after.clone(),
+                    replaces: generation,
+                    dry_run: true,
+                    person: person(),
+                })))
+                .await?
+            }
+            false
+                if before.site != after.site
+                    || before.port.is_some_and(|port| after.port != Some(port))
+                    || status
+                        .level
+                        .as_ref()
+                        .is_none_or(|level| Level(level.mesh) < Level::FIFTH)
+                        && (after.kind.is_some()
+                            || !after.domains.is_empty()
+                            || !after.behind.is_empty()) =>
+            {
+                return Err(Failed::refused(
+                    "the servers have an older baton, which cannot make this change: baton upgrade",
+                ));
+            }
+            false => Preview::default(),
+        };
+        Ok(Proposal { before, after, generation, preview })
+    }
+
+    /// Makes the change. `report` runs on the server that has given the order.
+    pub async fn run(
+        mut self,
+        shared: &Shared,
+        mesh: &Mesh,
+        report: impl AsyncFnOnce(&Self, Applied) -> Outcome,
+    ) -> Outcome {
+        let is_plain = !self.is_file() && !self.options.concern_servers();
+        let mut prepared = match relay::is_relayed() || is_plain {
+            true => None,
+            false => Some(self.prepare(shared, mesh).await?),
+        };
+        // A new server is compared with the lines of the mesh. A new group can have them only once it exists.
+        let (group, mut own) =
+            (self.group.clone(), prepared.as_mut().and_then(|prepared| prepared.lines.take()));
+        let mut store = async || {
+            if own.is_none() || mesh.status().await?.group(&group).is_none() {
+                return Ok(());
+            }
+            let own = own.take().unwrap_or_default();
+            let hash = (!own.0.is_empty()).then(|| own.hash());
+            lines::store(mesh, &group, own).await?;
+            hash.iter().for_each(|hash| shared.tell(|| format!("each new server of {group} gets these lines. In a script, agree with: --yes --accept-lines {hash}")));
+            Ok::<_, Failed>(())
+        };
+        store().await?;
+        let outcome = match mesh {
+            Mesh::There(server) => self.relayed()?.run(server).await,
+            Mesh::Here(_) => async { report(&self, self.order(shared).await?).await }.await,
+        };
+        let stored = store().await;
+        let exit = outcome.and_then(|exit| stored.map(|()| exit))?;
+        if let Some(prepared) = prepared.filter(|_| exit == Exit::Done) {
+            self.clean_up(shared, mesh, prepared).await?;
+        }
+        Ok(exit)
+    }
+
+    fn relayed(&self) -> Result<Relay, Failed> {
+        let seen = self
+            .approval
+            .seen_generation
+            .map(|generation| format!("--seen-generation={generation}"));
+        let relay = Relay::typed()?
+            .with_option("--builder", self.options.builder.as_deref())
+            .with_further(seen);
+        Ok(match &self.source {
+            Source::File(document) => relay.with_input(Feed::Text(document.to_toml())),
+            _ => relay,
+        })
+    }
+}
+
+/// Returns as much of a document as the preparation of servers with baton 0.5 needs.
+fn of_older_baton(group: &GroupName, view: Option<&GroupView>) -> DocumentView {
+    let settings = view.map(|view| view.settings.clone()).unwrap_or_default();
+    let names =
+        |all: &BTreeSet<String>| all.iter().filter_map(|name| NodeName::read(name).ok()).collect();
+    let mut document = Document {
+        servers: names(&settings.servers),
+        balancers: names(&settings.balancers),
+        builder: settings.builder.and_then(|name| name.parse().ok()),
+        kind: settings.kind,
+        port: settings.port,
+        second_port: settings.second_port,
+        domains: settings.domains.names,
+        own_certificate: settings.domains.has_own_certificate,
+        ..Document::new(group)
+    };
+    document.set_outer_balancer(settings.behind);
+    DocumentView { exists: view.is_some(), generation: 0, document }
+}
+
+/// Refuses a front that the log would take, as the API builds one in several steps, but that a command cannot finish.
+pub fn check_front(
+    view: Option<&GroupView>,
+    before: &Document,
+    after: &Document,
+) -> Result<(), Failed> {
+    let (group, refuse) = (&after.name, |why: String| Err(Failed::refused(why)));
+    if !after.behind.is_empty() && !after.balancers.is_empty() {
+        return refuse("a group has either --balancer, which baton steers, or --behind".to_owned());
+    }
+    if before.behind.is_empty()
+        && !after.behind.is_empty()
+        && after.port.is_some()
+        && after.second_port.is_none()
+    {
+        return refuse(
+            "with behind, nginx needs two ports of the service: add second_port".to_owned(),
+        );
+    }
+    if !after.balancers.is_empty()
+        && view.is_none()
+        && (after.port.is_none() || after.servers.is_empty())
+    {
+        return refuse(
+            "a balancer needs servers and their port: add --servers and --port".to_owned(),
+        );
+    }
+    let is_first_pair = before.second_port.is_none()
+        && after.second_port.is_some()
+        && after.behind.is_empty()
+        && after.balancers == before.balancers;
+    if is_first_pair && view.is_some_and(|view| view.front.checks_whole_servers) {
+        return refuse(format!(
+            "the balancer of {group} checks whole servers, as Caddy does, and would send users to the idle slot. For two slots, let each server \
+             have its own nginx: baton group create {group} --behind ADDRESS_OF_THE_BALANCER. If it can check another path for each port, let it ask \
+             for /{group}:2 first"
+        ));
+    }
+    if after.domains.is_empty()
+        || !after.behind.is_empty()
+        || (&before.domains, &before.balancers, before.port)
+            == (&after.domains, &after.balancers, after.port)
+    {
+        return Ok(());
+    }
+    let is_unnamed = |watcher: &&str| {
+        before.balancers.union(&after.balancers).all(|name| name.as_str() != *watcher)
+    };
+    let unnamed = Vec::from_iter(
+        view.iter().flat_map(|view| &view.watchers).map(String::as_str).filter(is_unnamed),
+    )
+    .join(",");
+    if before.behind.is_empty()
+        && (!unnamed.is_empty() || (after.balancers.is_empty() && before.balancers.is_empty()))
+    {
+        let (named, domains) = (
+            if unnamed.is_empty() { "SERVER" } else { &unnamed },
+            after.served_domains().in_words().replace(' ', ""),
+        );
+        return refuse(format!(
+            "a domain needs each balancer of {group} by its name: baton group create {group} --balancer {named} --domain {domains}"
+        ));
+    }
+    match (after.port, after.balancers.intersection(&after.servers).next()) {
+        (Some(port @ (80 | 443)), Some(both)) => refuse(format!(
+            "nginx on {both} needs port {port} for the domain. Give the service another one, such as --port 8000"
+        )),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,101 @@
+//! Words for the effect of a change, and the consent that it needs.
+
+use baton_api::exit::{Exit, Failed};
+use baton_protocol::fleet::document::preview::{Preview, Removal};
+use baton_protocol::fleet::settings::lines::Lines;
+use baton_protocol::id::NodeName;
+
+use super::change::{Change, Proposal};
+use crate::provision::preparation::Agreement;
+use crate::terminal::output::tell_line;
+
+pub fn listed<'a>(names: impl IntoIterator<Item = &'a NodeName>) -> String {
+    Vec::from_iter(names.into_iter().map(NodeName::as_str)).join(", ")
+}
+
+/// Returns whether the document differs, or an earlier change has not reached all servers.
+pub fn has_work(preview: &Preview) -> bool {
+    preview.creates
+        || !preview.differences.is_empty()
+        || !preview.restarts.is_empty()
+        || !preview.leaves.is_empty()
+}
+
+impl Proposal {
+    pub fn in_words(&self) -> String {
+        let (Self { before, after, preview, .. }, group) = (self, &self.after.name);
+        let verb = match preview.differences.is_empty() {
+            _ if preview.creates => "is new:",
+            true => "has these settings already",
+            false => "changes:",
+        };
+        let mut lines = vec![format!("{group} {verb}")];
+        lines.extend(preview.differences.iter().map(|change| format!("  {change}")));
+        lines.extend(preview.removals.iter().map(Removal::to_string));
+        lines.extend(
+            preview
+                .leaves
+                .difference(&before.servers)
+                .map(|name| Removal::Server(name.clone()).to_string()),
+        );
+        if !preview.restarts.is_empty() {
+            lines.push(format!("the service restarts in turn on {}", listed(&preview.restarts)));
+        } else if !preview.creates && !after.balancers.is_subset(&before.balancers) {
+            lines.push(
+                "a service that runs restarts in turn, so that it trusts the new balancer"
+                    .to_owned(),
+            );
+        } else if !preview.creates && !preview.differences.is_empty() {
+            lines.push("no service restarts".to_owned());
+        }
+        if !preview.joined.is_empty() {
+            lines.push(format!(
+                "staying, because a token or node.toml has brought them: {}",
+                listed(&preview.joined)
+            ));
+        }
+        if preview.overwrites {
+            lines.push(format!("warning: {group} has changed since this file was printed, and the file may undo that: baton audit"));
+        }
+        lines.join("\n")
+    }
+}
+
+impl Change {
+    /// Shows a change that needs consent, and returns the state before the question. An option that names what goes is consent itself.
+    pub fn agreement(
+        &mut self,
+        proposal: &Proposal,
+        lines: Option<&Lines>,
+    ) -> Result<Agreement, Failed> {
+        let (preview, given) = (&proposal.preview, &self.approval.consent.given);
+        let is_unnamed =
+            |removal: &Removal| !matches!(removal, Removal::Domain(_) | Removal::Path(_));
+        let asks = if self.is_file() {
+            has_work(preview)
+        } else {
+            preview.removals.iter().any(is_unnamed)
+        };
+        if !asks {
+            self.approval.seen_generation = self.is_file().then_some(proposal.generation);
+            return Ok(given.agreement(lines));
+        }
+        tell_line(&proposal.in_words());
+        let is_guarded =
+            |removal: &Removal| self.is_file() || matches!(removal, Removal::TakenDomain(..));
+        if given.yes && preview.overwrites {
+            let message = format!(
+                "nothing was changed. If the difference above is right, write generation = {} into the file, or remove that line",
+                proposal.generation
+            );
+            return Err(Failed { exit: Exit::Conflict, message });
+        }
+        if given.yes && !self.approval.allow_removal && preview.removals.iter().any(is_guarded) {
+            return Err(Failed::refused(
+                "nothing was changed, because --yes alone takes nothing away. If the lines above are right, add --allow-removal",
+            ));
+        }
+        self.approval.seen_generation = Some(proposal.generation);
+        Ok(given.agreement(lines).with_question())
+    }
+}

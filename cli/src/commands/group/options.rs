@@ -1,0 +1,169 @@
+//! Options by which `group create` and `group set` edit the document of a group.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use baton_api::exit::Failed;
+use baton_protocol::behind::Network;
+use baton_protocol::fleet::document::Document;
+use baton_protocol::fleet::document::values::{Size, Spelled, Time, kept_path};
+use baton_protocol::fleet::settings::definition::GroupKind;
+use baton_protocol::id::NodeName;
+
+use super::builder::NONE;
+use crate::options::behind::BehindOptions;
+use crate::options::domain::{DomainOptions, Merge};
+use crate::options::value::parse_item;
+use crate::provision::preparation;
+use crate::ssh::destination;
+
+/// Options for all but the policy.
+#[derive(Debug, Default, clap::Args)]
+pub struct Options {
+    /// Servers of the mesh that run the service, separated by commas. `group create` adds them, and `group set` takes all others out.
+    #[arg(long, alias = "server", value_name = "SERVER", value_delimiter = ',', value_parser = parse_item::<NodeName>)]
+    pub servers: Vec<NodeName>,
+    /// Server of the mesh whose nginx or HAProxy sends users to the group; separate several by commas. `group create` adds them, and `group set` takes all others out. With none, the group does without a balancer that it has lost.
+    #[arg(long = "balancer", alias = "balancers", value_name = "SERVER", value_delimiter = ',', value_parser = or_none::<NodeName>)]
+    balancers: Vec<OrNone<NodeName>>,
+    /// Programs that run the releases, unless they are plain processes: nginx for a static site, nginx and PHP-FPM, or an engine for images.
+    #[arg(long, ignore_case = true, value_parser = preparation::kinds())]
+    pub kind: Option<GroupKind>,
+    /// Server that builds the releases, so that those with users need not: one of the mesh, USER@HOST of a new one, or none. It gets the variables of builds, and a key that deploys to this group.
+    #[arg(long, value_name = "SERVER", value_parser = destination)]
+    pub builder: Option<String>,
+    /// Port of the service, which baton.toml has as ${port}. For a new one, the servers restart in turn.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
+    /// Port on which a new release starts beside the old one, or none.
+    #[arg(long, value_name = "PORT", value_parser = or_none::<u16>)]
+    second_port: Option<OrNone<u16>>,
+    /// Further paths in the service's directory that outlast a release, and that it may write to, such as uploads. In a container, they lie in the image's WORKDIR, unless they begin with a slash.
+    #[arg(long, value_name = "PATH", value_delimiter = ',')]
+    pub persist: Vec<String>,
+    /// Say that each server is meant to have its own files in the paths of --persist; `--separate-files=false` revokes this.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
+    separate_files: Option<bool>,
+    /// Further SQLite files or directories in the container whose data a deployment may discard, such as /app/cache.db; none revokes all.
+    #[arg(long, value_name = "PATH", value_delimiter = ',', value_parser = or_none::<String>)]
+    disposable: Vec<OrNone<String>>,
+    /// Value of the placeholder ${NAME} in baton.toml; may be given more than once. For secrets: baton env.
+    #[arg(long = "var", value_name = "NAME=VALUE", value_parser = parse_var)]
+    vars: Vec<(String, String)>,
+    #[command(flatten, next_help_heading = "Site")]
+    pub site: DomainOptions,
+    #[command(flatten)]
+    pub outer: BehindOptions,
+    /// How long nginx waits for the service during a request, or none for the default of 1h.
+    #[arg(long, value_name = "TIME", value_parser = or_none::<Time>)]
+    request_timeout: Option<OrNone<Time>>,
+    /// Size of the largest upload, such as 500MB, or none for the default of 100MB.
+    #[arg(long, value_name = "SIZE", value_parser = or_none::<Size>)]
+    max_upload: Option<OrNone<Size>>,
+    /// Networks of a CDN whose X-Forwarded-For names the client, separated by commas, or none. They replace the earlier ones.
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = or_none::<Network>)]
+    cdn: Vec<OrNone<Network>>,
+}
+
+/// Value of an option; `None` for the word none.
+#[derive(Clone, Debug)]
+struct OrNone<T>(Option<T>);
+
+fn or_none<T: Spelled>(text: &str) -> Result<OrNone<T>, String> {
+    T::read_or_none(text).map(OrNone)
+}
+
+fn values<T: Clone + Ord>(given: &[OrNone<T>]) -> BTreeSet<T> {
+    given.iter().filter_map(|value| value.0.clone()).collect()
+}
+
+fn parse_var(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
+    Ok((name.trim().to_owned(), value.to_owned()))
+}
+
+impl Options {
+    /// Returns the options that a file cannot hold.
+    pub fn beside_file(site: DomainOptions) -> Self {
+        Self { site, ..Self::default() }
+    }
+
+    pub fn balancers(&self) -> BTreeSet<NodeName> {
+        values(&self.balancers)
+    }
+
+    /// Whether `--balancer` has the word none.
+    pub fn forgets_balancers(&self) -> bool {
+        self.balancers.iter().any(|name| name.0.is_none())
+    }
+
+    /// Whether the options may need a person's consent, or root on a server.
+    pub fn concern_servers(&self) -> bool {
+        !(self.servers.is_empty() && self.balancers.is_empty() && self.builder.is_none())
+            || self.concern_setup()
+    }
+
+    /// Whether they say something about the files that root writes on the servers.
+    pub fn concern_setup(&self) -> bool {
+        let values = [
+            self.kind.is_some(),
+            self.port.is_some(),
+            self.request_timeout.is_some(),
+            self.max_upload.is_some(),
+            !self.cdn.is_empty(),
+        ];
+        values.contains(&true)
+            || self.outer.are_given()
+            || self.site.are_given()
+            || self.site.files.lines.is_given()
+    }
+
+    /// Whether they name ports or paths.
+    pub fn concern_layout(&self) -> bool {
+        self.port.is_some()
+            || self.second_port.is_some()
+            || !self.persist.is_empty()
+            || self.separate_files.is_some()
+            || !self.disposable.is_empty()
+    }
+
+    pub fn vars(&self) -> BTreeMap<String, Option<String>> {
+        self.vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect()
+    }
+
+    pub fn edit(&self, document: &mut Document, merge: Merge) -> Result<(), Failed> {
+        document.servers.retain(|_| merge == Merge::Add || self.servers.is_empty());
+        document.servers.extend(self.servers.iter().cloned());
+        document.balancers.retain(|_| merge == Merge::Add || self.balancers.is_empty());
+        document.balancers.extend(self.balancers());
+        if let Some(builder) = &self.builder {
+            document.builder =
+                (builder != NONE).then(|| builder.parse()).transpose().map_err(Failed::refused)?;
+        }
+        (document.kind, document.port) = (self.kind.or(document.kind), self.port.or(document.port));
+        let behind = self.outer.applied_to(document.outer_balancer().as_ref())?;
+        if behind.is_some() && document.behind.is_empty() {
+            document.second_port =
+                document.second_port.or(document.port.and_then(|port| port.checked_add(1)));
+        }
+        document.set_outer_balancer(behind);
+        document.second_port =
+            self.second_port.as_ref().map_or(document.second_port, |port| port.0);
+        document.persist.extend(self.persist.iter().map(|path| kept_path(path)));
+        document.separate_files = self.separate_files.unwrap_or(document.separate_files);
+        document
+            .disposable
+            .retain(|_| self.disposable.is_empty() || !values(&self.disposable).is_empty());
+        document.disposable.extend(values(&self.disposable));
+        if let Some(domains) = self.site.applied_to(&document.served_domains(), merge)? {
+            (document.domains, document.own_certificate) =
+                (domains.names, domains.has_own_certificate);
+        }
+        let site = &mut document.site;
+        site.request_timeout =
+            self.request_timeout.as_ref().map_or(site.request_timeout, |time| time.0);
+        site.max_upload = self.max_upload.as_ref().map_or(site.max_upload, |size| size.0);
+        site.cdn.retain(|_| self.cdn.is_empty());
+        site.cdn.extend(values(&self.cdn));
+        Ok(())
+    }
+}

@@ -1,0 +1,228 @@
+//! Order for a change of a group, and the wait for its effect. This part runs on a server.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use baton_api::caller::person;
+use baton_api::document::{DocumentRequest, DocumentView};
+use baton_api::exit::{Exit, Failed};
+use baton_api::request::ByPerson;
+use baton_api::settings::{DefinitionRequest, SettingsRequest, SettingsView};
+use baton_protocol::fleet::document::Document;
+use baton_protocol::fleet::settings::definition::GroupKind;
+use baton_protocol::id::NodeName;
+use tokio::time::sleep;
+
+use super::change::{Change, Proposal, Source, check_front};
+use super::consent::listed;
+use super::turns;
+use crate::options::behind::next_step;
+use crate::options::shared::Shared;
+use crate::provision::settings::{LOOK_EVERY, await_joined, await_serving, view_of};
+use crate::provision::{balancers, proxies};
+use crate::terminal::output::{Format, tell_line};
+
+/// Time in which a daemon starts again after the ports or paths of one of its groups have changed.
+const RELOADED_AFTER: Duration = Duration::from_secs(3);
+
+/// Attempts to edit a document that others change at the same time.
+const ATTEMPTS_MAX: usize = 8;
+
+/// Change that the mesh has made.
+pub struct Applied {
+    pub proposal: Proposal,
+    /// Settings before it, if the group existed.
+    pub earlier: Option<SettingsView>,
+    /// Results for a person.
+    pub lines: Vec<String>,
+}
+
+impl Change {
+    pub async fn order(&self, shared: &Shared) -> Result<Applied, Failed> {
+        let (group, options, client) = (&self.group, &self.options, shared.client());
+        let view = view_of(shared, group).await.ok();
+        let mut attempts = 1..ATTEMPTS_MAX;
+        let proposal = loop {
+            let DocumentView { document: before, generation, .. } = client.document(group).await?;
+            let after = self.applied_to(&before)?;
+            check_front(view.as_ref(), &before, &after)?;
+            match self
+                .replace(shared, before, after, self.approval.seen_generation.unwrap_or(generation))
+                .await
+            {
+                Err(failed) if failed.exit == Exit::Conflict && attempts.next().is_some() => {
+                    sleep(LOOK_EVERY).await
+                }
+                replaced => break replaced?,
+            }
+        };
+        let (Proposal { before, after, preview, .. }, mut lines) = (&proposal, Vec::new());
+        if options.forgets_balancers() {
+            client.forget_balancers(group, &ByPerson { person: person() }).await?;
+        }
+        let layout =
+            |document: &Document| (document.port, document.second_port, document.persist.clone());
+        let is_reloaded = !preview.creates && layout(before) != layout(after);
+        if is_reloaded {
+            sleep(RELOADED_AFTER).await;
+        }
+        let servers = Vec::from_iter(
+            &(&after.servers - &before.servers) | &options.servers.iter().cloned().collect(),
+        );
+        if is_reloaded || !servers.is_empty() || matches!(self.source, Source::Create) {
+            await_joined(shared, group, &servers).await?;
+        }
+        if matches!(self.source, Source::Create) && !options.vars().is_empty() {
+            // The command creates, and restarts no service that runs.
+            client
+                .change_settings(
+                    group,
+                    &SettingsRequest {
+                        vars: options.vars(),
+                        no_restart: true,
+                        person: person(),
+                        ..Default::default()
+                    },
+                )
+                .await?;
+        }
+        let unset = view.as_ref().map_or_else(
+            || after.balancers.clone(),
+            |view| balancers::missing(view, &after.balancers),
+        );
+        let fronts = Vec::from_iter(if self.is_file() {
+            &unset | &(&after.balancers - &before.balancers)
+        } else {
+            options.balancers()
+        });
+        let has_front = !fronts.is_empty()
+            || options.site.are_given()
+            || before.served_domains() != after.served_domains();
+        if has_front && preview.differences.is_empty() && !after.domains.is_empty() {
+            // A repeated command lets each balancer look at its certificates again.
+            client
+                .define_group(
+                    group,
+                    &DefinitionRequest {
+                        domains: Some(after.served_domains()),
+                        person: person(),
+                        ..Default::default()
+                    },
+                )
+                .await?;
+        }
+        if has_front || (!after.behind.is_empty() && (self.is_file() || options.concern_servers()))
+        {
+            lines = balancers::finish(shared, group, &fronts).await?;
+        }
+        if !servers.is_empty() {
+            lines.insert(0, await_serving(shared, group, &servers).await?);
+        }
+        if self.is_file() || options.concern_layout() || options.concern_servers() {
+            lines.extend(turns::take(shared, &proposal).await?);
+        }
+        if !fronts.is_empty() {
+            let restart =
+                proxies::apply(shared, group, !after.balancers.is_subset(&before.balancers))
+                    .await?;
+            // JSON has none of the lines.
+            restart
+                .iter()
+                .filter(|_| shared.output != Format::Text)
+                .for_each(|line| tell_line(line));
+            lines.extend(restart);
+        }
+        lines.extend(
+            self.remarks(&proposal, view.as_ref().is_some_and(|view| view.version.is_some())),
+        );
+        Ok(Applied { proposal, earlier: view.map(|view| view.settings), lines })
+    }
+
+    async fn replace(
+        &self,
+        shared: &Shared,
+        before: Document,
+        after: Document,
+        generation: u64,
+    ) -> Result<Proposal, Failed> {
+        let (client, group) = (shared.client(), &self.group);
+        let request = |dry_run| DocumentRequest {
+            document: after.clone(),
+            replaces: generation,
+            dry_run,
+            person: person(),
+        };
+        let moves_site = after.kind.is_some_and(GroupKind::is_site) && before.port != after.port;
+        if self.is_file() || moves_site {
+            let preview = client.replace_document(group, &request(true)).await?;
+            if !preview.creates && preview.differences.is_empty() {
+                return Ok(Proposal { before, after, generation, preview });
+            }
+            let closed: BTreeSet<NodeName> = &preview.restarts - &preview.prepared;
+            if moves_site && !closed.is_empty() {
+                return Err(Failed::refused(format!(
+                    "the site of {group} is not prepared for the new port on {}. Run there: baton server prepare -g {group} --port {}. If you have changed the site's file, add that `listen` yourself",
+                    listed(&closed),
+                    after.port.unwrap_or_default()
+                )));
+            }
+        }
+        let preview = client.replace_document(group, &request(false)).await?;
+        Ok(Proposal { before, after, generation, preview })
+    }
+
+    fn remarks(
+        &self,
+        Proposal { before, after, preview, .. }: &Proposal,
+        is_in_service: bool,
+    ) -> Vec<String> {
+        let group = &self.group;
+        let mut lines = Vec::from_iter(
+            preview
+                .data
+                .iter()
+                .map(|(server, places)| format!("data stays on {server}: {}", places.join(", "))),
+        );
+        lines.extend(preview.leaves.intersection(&preview.adopted).map(|server| {
+            format!(
+                "the adopted unit on {server} runs on, without users. Stop and disable it there"
+            )
+        }));
+        let former = before.builder.as_ref().filter(|_| before.builder != after.builder);
+        lines.extend(former.map(|name| format!("{name} keeps its key, which deploys to {group}. To revoke it: baton key list, and baton key remove")));
+        if self.options.builder.is_some() || before.builder != after.builder {
+            lines.push(after.builder.as_ref().map_or_else(
+                || format!("the servers of {group} build its releases"),
+                |name| format!("{name} builds for {group}"),
+            ));
+        }
+        if let Some(behind) = after.outer_balancer().filter(|_| {
+            self.options.outer.are_given() || before.outer_balancer() != after.outer_balancer()
+        }) {
+            let when = if is_in_service && before.behind.is_empty() {
+                "before the next deployment, which closes the present port"
+            } else {
+                "now"
+            };
+            lines.push(format!("{when}: {}", next_step(&behind)));
+        }
+        if matches!(self.source, Source::Create)
+            && self.options.forgets_balancers()
+            && !before.balancers.is_empty()
+        {
+            lines.push(format!("{group} keeps {}. To take a balancer out, name the others: baton group set {group} --balancer SERVER", listed(&before.balancers)));
+        }
+        let has_site = !after.domains.is_empty()
+            || !after.behind.is_empty()
+            || after.kind.is_some_and(GroupKind::is_site);
+        if before.site != after.site
+            && after.site != Default::default()
+            && (!has_site || (after.domains.is_empty() && !after.balancers.is_empty()))
+        {
+            tell_line(&format!(
+                "warning: the site's settings reach only an nginx whose site baton writes, and {group} has neither --domain nor --behind. Set them in your own balancer"
+            ));
+        }
+        lines
+    }
+}

@@ -1,0 +1,47 @@
+//! `baton group show`: prints the document of a group, with its state as comments.
+
+use baton_api::exit::{Exit, Outcome};
+use baton_api::settings::Effects;
+use baton_api::view::GroupView;
+use baton_protocol::fleet::document::Document;
+use baton_protocol::id::GroupName;
+use baton_service::directory::persist;
+
+use crate::options::group::GroupOption;
+use crate::options::shared::Shared;
+use crate::provision::settings::view_of;
+use crate::terminal::output::show;
+use crate::views::groups::{certificate_lines, effects_lines, groups_table, settings_lines};
+
+#[derive(serde::Serialize)]
+struct Shown {
+    #[serde(flatten)]
+    view: GroupView,
+    effects: Effects,
+    document: Document,
+}
+
+pub async fn run(shared: &Shared, group: Option<GroupName>) -> Outcome {
+    let client = shared.client();
+    let group = GroupOption { group }.resolve(&client).await?;
+    let (view, effects) =
+        (view_of(shared, &group).await?, client.effects(&group).await.unwrap_or_default());
+    let document = client.document(&group).await?.document;
+    show(shared.output, &Shown { view, effects, document }, |Shown { view, effects, document }| {
+        let paths = persist::to_back_up(&shared.data_dir, &group);
+        let data = paths
+            .iter()
+            .map(|path| format!("\nusers' data on this server, for backups: {}", path.display()));
+        let state = groups_table(std::slice::from_ref(view))
+            + &settings_lines(&view.settings)
+            + &certificate_lines(&view.front.certificates)
+            + &effects_lines(effects)
+            + &String::from_iter(data);
+        format!(
+            "{}\n{}",
+            document.to_toml(),
+            String::from_iter(state.lines().map(|line| format!("# {line}\n")))
+        )
+    });
+    Ok(Exit::Done)
+}

@@ -1,0 +1,135 @@
+//! `baton server prepare --file`: prepares this server for the roles that a group's document gives it. Ansible, Puppet and Chef run this.
+
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::settings::SettingsView;
+use baton_balancer::domains::Grant;
+use baton_protocol::fleet::document::Document;
+use baton_protocol::id::NodeName;
+use baton_provision::preparation::undo::Staying;
+use baton_provision::preparation::{Blueprint, Request, Role, Shown};
+use serde_json::json;
+
+use crate::options::domain::DomainOptions;
+use crate::options::shared::Shared;
+use crate::provision::preparation::{self, Server, Yes};
+use crate::provision::removal::{in_words, roles_here, undo_here};
+use crate::provision::settings::await_joined;
+use crate::ssh::mesh::{Mesh, Step};
+use crate::terminal::output::{done, tell_line};
+
+/// Arguments of the command.
+pub struct ForDocument {
+    pub document: Document,
+    pub site: DomainOptions,
+    pub consent: Yes,
+    pub allow_removal: bool,
+    pub keep_config: bool,
+    pub dry_run: bool,
+}
+
+impl ForDocument {
+    pub async fn run(self, shared: &Shared) -> Outcome {
+        let (Self { document, site, .. }, group) = (&self, &self.document.name);
+        site.check_beside(document)?;
+        // The same run of Ansible may just have restarted the daemon.
+        await_joined(shared, group, &[]).await?;
+        let (status, present) = (shared.client().status().await?, roles_here(shared, group).await?);
+        let own: NodeName =
+            status.node.as_deref().unwrap_or_default().parse().map_err(Failed::error)?;
+        let role = Role {
+            serves: document.servers.contains(&own) || present.is_some_and(|roles| roles.service),
+            has_domains: document.balancers.contains(&own),
+            builds: document.builder.as_ref() == Some(&own),
+        };
+        let (grant, lines) = (Grant::load(group).map_err(Failed::error)?, site.files.lines.read()?);
+        self.check_removal(grant.as_ref(), role)?;
+        let blueprint = Blueprint {
+            settings: SettingsView::for_preparation(document),
+            lines: lines.clone(),
+            certificate: site.bundle()?,
+            takes_domains: self.allow_removal
+                && status.group(group).is_some_and(|view| view.version.is_some()),
+            ..Blueprint::default()
+        };
+        let wanted = Staying {
+            service: role.serves,
+            front: role.has_domains || (role.serves && !document.behind.is_empty()),
+            builds: role.builds,
+        };
+        let has_site = baton_host::site::include(group, "rules").exists()
+            && baton_host::site::nginx_file(group).exists();
+        let is_left_over = present.is_some_and(|roles| {
+            (grant.is_some() && !wanted.front && !roles.front) || (has_site && !wanted.service)
+        });
+        let (request, here) = (
+            Request { keeps_config: self.keep_config, ..blueprint.request(group, role) },
+            Mesh::Here(shared.clone()),
+        );
+        if self.dry_run {
+            let mut plan: Shown = here.take(Step::Plan(Box::new(request))).await?;
+            plan.changes.extend(
+                is_left_over.then(|| format!("remove the site that {group} no longer has here")),
+            );
+            let words =
+                [plan.changes.as_slice(), &["nothing was changed".to_owned()]].concat().join("\n");
+            done(
+                shared.output,
+                json!({"group": group, "changed": !plan.changes.is_empty(), "changes": plan.changes}),
+                &words,
+            );
+            return Ok(Exit::Done);
+        }
+        // A daemon that reads the group's table joins it, which the order that names this server does in good time.
+        let server = Server {
+            name: own.to_string(),
+            access: here,
+            reloads: present.is_some_and(|roles| roles.service) || role.builds,
+        };
+        let changed = preparation::prepare(
+            shared,
+            vec![server],
+            |_| request.clone(),
+            self.consent.agreement(lines.as_ref()),
+        )
+        .await?;
+        if is_left_over {
+            tell_line(&in_words(own.as_str(), &undo_here(shared, group, wanted).await?));
+        }
+        let words = if role.serves || role.has_domains || role.builds {
+            "is prepared for"
+        } else {
+            "has no role in"
+        };
+        done(
+            shared.output,
+            json!({"group": group, "changed": changed || is_left_over}),
+            &format!("{own} {words} {group}"),
+        );
+        Ok(Exit::Done)
+    }
+
+    fn check_removal(&self, grant: Option<&Grant>, role: Role) -> Result<(), Failed> {
+        let Some(grant) =
+            grant.filter(|_| self.consent.yes && !self.allow_removal && !self.dry_run)
+        else {
+            return Ok(());
+        };
+        let domain = grant
+            .domains
+            .names
+            .iter()
+            .find(|name| role.has_domains && !self.document.domains.contains(name));
+        let ports = grant
+            .behind
+            .as_ref()
+            .zip(self.document.outer_balancer())
+            .filter(|(old, new)| role.serves && old.port != new.port);
+        match domain.map(ToString::to_string).or(ports.map(|(old, _)| format!("port {}", old.port)))
+        {
+            Some(lost) => Err(Failed::refused(format!(
+                "the file would close {lost} here, and --yes alone takes nothing away. If that is right, add --allow-removal"
+            ))),
+            None => Ok(()),
+        }
+    }
+}

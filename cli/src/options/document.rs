@@ -1,0 +1,35 @@
+//! File with the document of a group.
+
+use std::path::Path;
+
+use baton_api::exit::Failed;
+use baton_files::saved;
+use baton_protocol::fleet::document::{DOCUMENT_BYTES_MAX, Document};
+
+/// Reads a file in TOML, or in JSON as Ansible, Puppet and Chef write it. `-` stands for standard input.
+pub fn read(file: &Path) -> Result<Document, Failed> {
+    let (name, text) = match file == Path::new("-") {
+        true => ("the document".to_owned(), saved::read_from(std::io::stdin(), DOCUMENT_BYTES_MAX)),
+        false => (file.display().to_string(), saved::read_toml(file, DOCUMENT_BYTES_MAX)),
+    };
+    let read = text.map_err(|error| error.to_string()).and_then(|text| {
+        match text.trim_start_matches('\u{feff}') {
+            json if json.trim_start().starts_with('{') => {
+                serde_json::from_str(json).map_err(|error| error.to_string())
+            }
+            toml => Document::from_toml(toml),
+        }
+    });
+    let checked = read.and_then(|document| {
+        match document
+            .persist
+            .iter()
+            .chain(&document.disposable)
+            .any(|path| path.contains(saved::is_foreign))
+        {
+            true => Err("a path is not in UTF-8".to_owned()),
+            false => Ok(document),
+        }
+    });
+    checked.map_err(|why| Failed::refused(format!("{name}: {why}")))
+}

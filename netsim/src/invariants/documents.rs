@@ -1,0 +1,40 @@
+//! Rules Ports and Leaving: a slot changes its port, and a server that counts leaves its group, only while it serves nobody.
+
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::command::Command;
+use baton_protocol::slot::Slot;
+
+use super::Judge;
+use crate::engine::event::Host;
+use crate::host::simulated_host::SimulatedHost;
+use crate::run::mesh::group;
+
+impl Judge {
+    /// Checks a slot that is about to change its port. Under a permit, that may correct a port to which no balancer sends.
+    pub(crate) fn port_changes(&mut self, machine: &SimulatedHost, host: Host, slot: Slot) {
+        let (node, instance) = (machine.config.node, machine.instance(slot));
+        let counts = self.newest.groups().get(&group()).is_some_and(|group| group.counts(node));
+        let is_correction = instance.unseen && self.newest.permit_in(&group(), node).is_some();
+        if counts && instance.serves() && !is_correction {
+            self.fail(&format!("rule Ports: host {host} changes the port of a slot that serves"));
+        }
+    }
+}
+
+/// Checks the word of a holder that it has drained for good.
+pub(super) fn check_left(machine: &SimulatedHost, host: Host) -> Result<(), String> {
+    match machine.service.serves() {
+        true => Err(format!("rule Leaving: host {host} leaves its group while it serves")),
+        false => Ok(()),
+    }
+}
+
+/// Checks that no document by itself takes a server out that counts.
+pub(super) fn check_order(before: &Fleet, after: &Fleet, command: &Command) -> Result<(), String> {
+    let [before, after] = [before, after]
+        .map(|fleet| fleet.groups().get(&group()).map_or(0, |group| group.counted().count()));
+    match matches!(command, Command::Settings(_)) && after < before {
+        true => Err("rule Leaving: a server has left its group without a turn".to_owned()),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,109 @@
+//! Files by which each nginx on the way follows the table `[site]` of a group. They lie among a person's own lines, so baton's defaults
+//! give way to them. Only a command of root writes them.
+
+use std::path::PathBuf;
+
+use baton_protocol::fleet::document::site::SiteSettings;
+use baton_protocol::id::GroupName;
+
+use crate::line_files::{domain_directory, text_at};
+use crate::site::{self, Site};
+
+/// Beginning of the files' names.
+pub const STEM: &str = "baton-settings.";
+
+const HEAD: &str = "# baton writes this file from the group's settings: baton group show\n";
+
+/// Lines with which nginx takes the client's address from a trusted proxy.
+const CLIENT_HEADER: &str = "real_ip_header X-Forwarded-For;\nreal_ip_recursive on;\n";
+
+/// Place of an nginx on the way of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Hop {
+    /// A balancer with the domains.
+    Domain,
+    /// A server's own nginx behind an outer balancer.
+    Behind,
+    /// The site that serves the files.
+    Site {
+        /// Programs of the site.
+        kind: Site,
+        /// Whether no nginx of baton is in front of it.
+        is_first: bool,
+    },
+}
+
+impl Hop {
+    /// Returns the directory of the own lines.
+    pub fn directory(self, group: &GroupName) -> PathBuf {
+        if matches!(self, Self::Site { .. }) {
+            site::own_lines(group)
+        } else {
+            domain_directory(group)
+        }
+    }
+
+    /// Returns the lines for the block `server`.
+    pub fn lines(self, SiteSettings { request_timeout, max_upload, cdn }: &SiteSettings) -> String {
+        let module = if matches!(self, Self::Site { .. }) { "fastcgi" } else { "proxy" };
+        let mut text = String::from_iter(
+            max_upload.map(|size| format!("client_max_body_size {}k;\n", size.kibibytes)),
+        );
+        text.extend(request_timeout.map(|time| {
+            format!("{module}_read_timeout {0}s;\n{module}_send_timeout {0}s;\n", time.0.as_secs())
+        }));
+        if !cdn.is_empty() && !matches!(self, Self::Site { is_first: false, .. }) {
+            text.extend(cdn.iter().map(|network| format!("set_real_ip_from {network};\n")));
+            text.extend((self != Self::Behind).then_some(CLIENT_HEADER));
+        }
+        text
+    }
+
+    fn php_lines(self, settings: &SiteSettings) -> String {
+        let sizes = settings
+            .max_upload
+            .map(|size| format!("upload_max_filesize={0}K\\npost_max_size={0}K", size.kibibytes));
+        let time =
+            settings.request_timeout.map(|time| format!("max_execution_time={}", time.0.as_secs()));
+        let values = Vec::from_iter(sizes.into_iter().chain(time)).join("\\n");
+        let is_read = matches!(self, Self::Site { kind: Site::Php, .. }) && !values.is_empty();
+        String::from_iter(is_read.then(|| format!("fastcgi_param PHP_VALUE \"{values}\";\n")))
+    }
+
+    /// Returns the files that differ on this server, each with its right text; `None` for one that is to go. Blocks.
+    pub fn differing(
+        self,
+        group: &GroupName,
+        settings: &SiteSettings,
+    ) -> Vec<(PathBuf, Option<String>)> {
+        let files = [("conf", self.lines(settings)), ("fastcgi", self.php_lines(settings))].map(
+            |(ending, lines)| {
+                (
+                    self.directory(group).join(format!("{STEM}{ending}")),
+                    (!lines.is_empty()).then(|| format!("{HEAD}{lines}")),
+                )
+            },
+        );
+        files.into_iter().filter(|(path, text)| text_at(path) != *text).collect()
+    }
+
+    /// Returns the places of a server that `serves` a group of this `kind`, or `balances` it.
+    pub fn all(
+        kind: Option<baton_protocol::fleet::settings::definition::GroupKind>,
+        (has_domains, is_behind): (bool, bool),
+        (serves, balances): (bool, bool),
+    ) -> Vec<Self> {
+        let site = kind
+            .filter(|_| serves)
+            .and_then(|kind| kind.name().parse().ok())
+            .map(|kind| Self::Site { kind, is_first: !has_domains });
+        [
+            (balances && has_domains).then_some(Self::Domain),
+            (serves && is_behind).then_some(Self::Behind),
+            site,
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
+    }
+}

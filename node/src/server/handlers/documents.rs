@@ -1,0 +1,102 @@
+//! Calls about the document of a group.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use axum::Json;
+use axum::extract::{Path, State};
+use baton_api::document::{DocumentRequest, DocumentView};
+use baton_api::problem::{Problem, ProblemKind};
+use baton_protocol::fleet::document::preview::Preview;
+use baton_protocol::fleet::event::Refusal;
+use baton_protocol::fleet::policy::Strategy;
+use baton_protocol::id::GroupName;
+use baton_protocol::node::Operation;
+
+use super::{Body, Node, Reply, look, operate, parsed};
+use crate::driver::NodeHandle;
+use crate::monitor::fit::Question;
+
+/// Time for a daemon that has just started to get the log.
+const LOG_WITHIN: Duration = Duration::from_secs(15);
+
+pub(crate) async fn show(State(node): Node, Path(group): Path<String>) -> Reply<DocumentView> {
+    let name: GroupName = parsed(&group)?;
+    look(&node, move |this, _| {
+        let fleet = this.fleet();
+        DocumentView {
+            exists: fleet.groups().contains_key(&name),
+            generation: fleet.document_generation(&name),
+            document: fleet.document(&name),
+        }
+    })
+    .await
+}
+
+pub(crate) async fn replace(
+    State(node): Node,
+    Path(group): Path<String>,
+    Body(body): Body<DocumentRequest>,
+) -> Reply<Preview> {
+    let DocumentRequest { document, replaces, dry_run, person } = body;
+    if document.name.as_str() != group {
+        return Err(Problem::refused(format!(
+            "the document is that of {}, and not of {group}",
+            document.name
+        )));
+    }
+    await_log(&node).await?;
+    let zone = baton_files::time_zone::find(&document.policy.time_zone);
+    let checked = look(&node, move |this, _| {
+        let (fleet, before) = (this.fleet(), this.fleet().document(&document.name));
+        let order = fleet.replacement((&document, replaces), |_| zone, person)?;
+        let commands = fleet.commands_for(&order)?;
+        commands.iter().try_for_each(|command| this.may_order(command))?;
+        fleet.check_change(&order)?;
+        // A silent server must not hold up a change of the policy.
+        let is_policy =
+            before.differences(&document).iter().all(|change| change.key.starts_with("policy."));
+        let asks = dry_run
+            || !is_policy
+            || (document.policy.strategy == Strategy::BlueGreen
+                && before.policy.strategy != Strategy::BlueGreen);
+        let members =
+            fleet.groups().get(&order.group).into_iter().flat_map(|group| group.present());
+        let servers = BTreeSet::from_iter(
+            members.chain(&order.definition.servers | &order.definition.balancers).filter(|_| asks),
+        );
+        Ok((order, commands, servers))
+    });
+    let (order, commands, servers) = checked.await?.0.map_err(problem)?;
+    let answers = Question { fit_for: order.group.clone(), definition: order.definition.clone() }
+        .ask(&node, servers)
+        .await;
+    let preview = look(&node, move |this, _| this.fleet().preview(&order, &answers))
+        .await?
+        .0
+        .map_err(problem)?;
+    for command in if dry_run { Vec::new() } else { commands } {
+        let Json(_) = operate(&node, Operation::EditGroup(Box::new(command))).await?;
+    }
+    Ok(Json(preview))
+}
+
+/// A comparison with an old state of the log could miss a change.
+async fn await_log(node: &NodeHandle) -> Result<(), Problem> {
+    let began = Instant::now();
+    while !look(node, |this, _| this.agent().has_current_log()).await?.0 {
+        if began.elapsed() > LOG_WITHIN {
+            return Err(Problem::new(
+                ProblemKind::NoQuorum,
+                "no quorum: this server has reached no majority of the voters since its start; see baton status",
+            ));
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
+}
+
+fn problem(refusal: Refusal) -> Problem {
+    let is_conflict = matches!(refusal, Refusal::Conflict { .. } | Refusal::Stale(_));
+    Problem::new(if is_conflict { ProblemKind::Conflict } else { ProblemKind::Refused }, refusal)
+}

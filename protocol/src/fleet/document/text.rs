@@ -1,0 +1,77 @@
+//! Text of a group's document, and the difference between two.
+
+use core::fmt;
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use toml::{Table, Value};
+
+use super::Document;
+
+/// Size of a group's file.
+pub const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
+
+/// Key whose value changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Difference {
+    /// Key with its table, such as `policy.soak`.
+    pub key: String,
+    /// Present value in TOML, if there is one.
+    pub before: Option<String>,
+    /// New value in TOML, if there is one.
+    pub after: Option<String>,
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [before, after] =
+            [&self.before, &self.after].map(|value| value.as_deref().unwrap_or("none"));
+        write!(f, "{}: {before} -> {after}", self.key)
+    }
+}
+
+impl Document {
+    /// Reads a file.
+    ///
+    /// # Errors
+    /// The text is no document. The reason names the line.
+    pub fn from_toml(text: &str) -> Result<Self, String> {
+        toml::from_str(text).map_err(|error| {
+            error
+                .to_string()
+                .replace("unknown field", "unknown key")
+                .replace("missing field", "missing key")
+                .trim_end()
+                .to_owned()
+        })
+    }
+
+    /// Returns the text of a file.
+    pub fn to_toml(&self) -> String {
+        toml::to_string(self).unwrap_or_else(|error| error.to_string())
+    }
+
+    /// Returns the keys that have another value in `after`.
+    pub fn differences(&self, after: &Self) -> Vec<Difference> {
+        let (before, after) = (self.values(), after.values());
+        let keys = BTreeSet::from_iter(before.keys().chain(after.keys()));
+        let all = keys.into_iter().map(|key| Difference {
+            key: key.clone(),
+            before: before.get(key).cloned(),
+            after: after.get(key).cloned(),
+        });
+        all.filter(|key| key.before != key.after).collect()
+    }
+
+    fn values(&self) -> BTreeMap<String, String> {
+        let top = Table::try_from(Self { generation: None, ..self.clone() }).unwrap_or_default();
+        let flat = top.into_iter().flat_map(|(name, value)| match value {
+            Value::Table(table) => {
+                table.into_iter().map(|(key, value)| (format!("{name}.{key}"), value)).collect()
+            }
+            value => vec![(name, value)],
+        });
+        flat.map(|(key, value)| (key, value.to_string())).collect()
+    }
+}

@@ -1,0 +1,49 @@
+//! Definitions of groups as this node is to have them now.
+
+use std::collections::BTreeMap;
+
+use crate::fleet::settings::definition::LocalDefinition;
+use crate::id::GroupName;
+use crate::node::Node;
+use crate::slot::Slot;
+use crate::time::Instant;
+
+impl Node {
+    /// Returns for each slot of a group whether it is to give up its port.
+    pub(super) fn moving_slots(&self, name: &GroupName) -> [bool; 2] {
+        let definition =
+            self.fleet().groups().get(name).and_then(|group| group.settings.definition.as_ref());
+        let fixed = self.config.fixed_ports.get(name).copied().unwrap_or_default();
+        definition
+            .zip(self.config.groups.get(name))
+            .map(|(definition, present)| definition.layout.moving_slots(*present, fixed))
+            .unwrap_or_default()
+    }
+
+    /// Returns the definitions for the next daemon, in which each slot with users keeps its port; `None` if the present ones must stay.
+    /// `has_table` tells the groups of `node.toml`.
+    pub fn definitions(
+        &self,
+        now: Instant,
+        has_table: impl Fn(&GroupName) -> bool,
+    ) -> Option<BTreeMap<GroupName, LocalDefinition>> {
+        // An old state of the log may lack a group whose service runs.
+        let mut all = self
+            .fleet()
+            .definitions_for(self.id(), has_table)
+            .filter(|_| self.agent.has_current_log())?;
+        for (name, definition) in &mut all {
+            for slot in Slot::BOTH {
+                if slot.pick(self.moving_slots(name)) && !self.agent.is_vacant(now, name, slot) {
+                    definition.layout.hold(slot, *self.config.groups.get(name)?);
+                }
+            }
+        }
+        Some(all)
+    }
+
+    /// Returns whether any slot waits for its moment to change its port.
+    pub fn has_moving_slots(&self) -> bool {
+        self.config.groups.keys().any(|name| self.moving_slots(name).contains(&true))
+    }
+}
