@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use baton_api::exit::Failed;
+use baton_api::exit::{Exit, Failed};
 use baton_files::saved;
 use baton_protocol::fleet::document::{DOCUMENT_BYTES_MAX, Document};
 
@@ -32,4 +32,12 @@ pub fn read(file: &Path) -> Result<Document, Failed> {
         }
     });
     checked.map_err(|why| Failed::refused(format!("{name}: {why}")))
+}
+
+/// Returns the refusal of a file that may undo the change which has led to this generation.
+pub fn outdated_file(generation: u64) -> Failed {
+    let message = format!(
+        "nothing was changed. If the difference above is right, write generation = {generation} into the file, or remove that line"
+    );
+    Failed { exit: Exit::Conflict, message }
 }

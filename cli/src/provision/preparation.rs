@@ -5,7 +5,8 @@ use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_api::exit::Failed;
+use baton_api::document::DocumentView;
+use baton_api::exit::{Exit, Failed};
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::fleet::settings::lines::Lines;
 use baton_protocol::id::{GroupName, NodeName};
@@ -53,6 +54,7 @@ impl Yes {
             has_question: false,
             seen: BTreeSet::new(),
             lines: hashes.collect(),
+            basis: None,
         }
     }
 }
@@ -146,9 +148,28 @@ pub struct Agreement {
     seen: BTreeSet<String>,
     /// Hashes of the own lines that may be written. A stolen key could have put others into the mesh, and nginx reads them as root.
     lines: BTreeSet<String>,
+    /// Group and its generation, from which the changes follow.
+    basis: Option<(Mesh, GroupName, u64)>,
 }
 
 impl Agreement {
+    /// Lets the answer count only while the group has this generation. A question may stay open for hours.
+    pub fn rest_on(&mut self, mesh: &Mesh, group: &GroupName, generation: u64) {
+        self.basis = self.can_ask().then(|| (mesh.clone(), group.clone(), generation));
+    }
+
+    async fn check_basis(&self) -> Result<(), Failed> {
+        let Some((mesh, group, generation)) = &self.basis else { return Ok(()) };
+        if mesh.take::<DocumentView>(Step::Document(group.clone())).await?.generation == *generation
+        {
+            return Ok(());
+        }
+        let message = format!(
+            "nothing was changed, because someone has changed {group} meanwhile: baton audit"
+        );
+        Err(Failed { exit: Exit::Conflict, message })
+    }
+
     /// Returns the state in which a person is asked also if no server changes.
     pub fn with_question(self) -> Self {
         Self { has_question: true, ..self }
@@ -267,6 +288,7 @@ pub async fn prepare(
     let plans =
         plans(servers.iter().map(|server| (server.clone(), request(server))).collect()).await?;
     agreement.ask(&plans)?;
+    agreement.check_basis().await?;
     let (mut names, mut at_once, mut in_turn) = (Vec::new(), Vec::new(), Vec::new());
     for (server, (name, shown)) in
         servers.into_iter().zip(plans).filter(|(_, (_, plan))| !plan.changes.is_empty())

@@ -83,6 +83,15 @@ pub async fn roles_here(shared: &Shared, group: &GroupName) -> Result<Option<Sta
     }))
 }
 
+/// Whether this server has a balancer for a group that does not name it, so that an undo would take it away.
+pub fn balances_unnamed(status: &Status, group: &GroupName) -> bool {
+    status.group(group).zip(status.node.as_ref()).is_some_and(|(view, own)| {
+        view.watchers.contains(own)
+            && !view.settings.balancers.contains(own)
+            && view.settings.behind.is_none()
+    })
+}
+
 /// Whether this command has the node that owns the files of the system. One with another data directory has prepared nothing.
 pub fn is_system_node(shared: &Shared) -> bool {
     shared.data_dir == Path::new(DATA_DIR) && rustix::process::geteuid().is_root()

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use baton_api::caller::person;
 use baton_api::document::DocumentRequest;
-use baton_api::exit::Failed;
+use baton_api::exit::{Exit, Failed};
 use baton_api::settings::LinesRequest;
 use baton_api::view::{NodeView, Status};
 use baton_backup::import;
@@ -76,6 +76,18 @@ impl Mesh {
             {
                 super::progress::ask(server, "setup-step", &json!(step).to_string())
             }
+            // Its refusal is that of the mesh, whichever server is asked.
+            Self::There(server) if matches!(step, Step::Preview(_)) => server
+                .ask("setup-step", Input::Text(&json!(step).to_string()))
+                .map_err(|mut failed| {
+                    if matches!(failed.exit, Exit::Refused | Exit::Conflict) {
+                        failed.message = failed
+                            .message
+                            .trim_start_matches(&format!("{}: ", server.host))
+                            .to_owned();
+                    }
+                    failed
+                }),
             Self::There(server) => server.ask("setup-step", Input::Text(&json!(step).to_string())),
         }
     }

@@ -322,7 +322,9 @@ impl World {
         for ((host, slot), server) in &balancer.servers {
             let is_reached = server.is_reached(&balancer.traits);
             self.judge.balanced(self.now, (*host, *slot), is_reached.then_some(server.weight));
-            if is_reached {
+            // nginx is lost with its machine, and nobody follows its last weights.
+            if is_reached && !(balancer.traits.is_steered && self.hosts[balancer.traits.host].lost)
+            {
                 self.judge.reached(&self.hosts[*host], *host, *slot);
             }
             if server.sends() && server.weight < Weight::FULL {

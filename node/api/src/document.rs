@@ -27,8 +27,24 @@ pub struct DocumentRequest {
     /// Whether the answer only names the effect.
     #[serde(default)]
     pub dry_run: bool,
+    /// Whether a dry run disregards this server's key, because another server will give the order.
+    #[serde(default)]
+    pub without_key: bool,
     /// Person who acts.
     pub person: String,
+}
+
+impl DocumentRequest {
+    /// Returns the request for a dry run, by the person who runs this command.
+    pub fn preview(document: Document, replaces: u64) -> Self {
+        Self {
+            document,
+            replaces,
+            dry_run: true,
+            without_key: false,
+            person: crate::caller::person(),
+        }
+    }
 }
 
 impl SettingsView {

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use super::Balancer;
 use super::Sight;
+use super::configuration::mandate::Mandate;
 use super::configuration::relist::Relisting;
 use super::entrance::{self, Found};
 use super::pace::Pace;
@@ -104,7 +105,8 @@ impl Reader {
 impl Balancer for Reader {
     async fn look(&mut self) -> Vec<Sight> {
         self.read_sites();
-        let (Self { haproxy, files, old, sites, paces, .. }, mut readings) = (self, Vec::new());
+        let (Self { haproxy, files, old, sites, paces, data_dir, .. }, mut readings) =
+            (self, Vec::new());
         let answers = haproxy.read().await;
         for ((group, backends), file) in haproxy.backends.iter().zip(files) {
             let ((mut status, _), backend) = (status_of(backends, &answers), first_of(backends));
@@ -130,7 +132,9 @@ impl Balancer for Reader {
             // The file comes first: once the leader knows of a drain, a restart of HAProxy must not undo it.
             match (&answers, &status) {
                 (Ok(answers), BalancerStatus::Seen(servers)) => {
-                    file.update(&answers.states, backend, servers)
+                    let mandate = Mandate::load(data_dir, group).ok().flatten();
+                    let ports = mandate.map(|mandate| mandate.untried_ports).unwrap_or_default();
+                    file.update(&answers.states, backend, servers, &ports)
                 }
                 _ => file.keep(),
             }

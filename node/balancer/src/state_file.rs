@@ -23,6 +23,7 @@ const NAME: usize = 3;
 const ADDRESS: usize = 4;
 const WEIGHT: usize = 7;
 const CONFIGURED_WEIGHT: usize = 8;
+const PORT: usize = 18;
 
 /// Number of fields that HAProxy requires. The further ones would override settings for TLS and for checks.
 const FIELDS: usize = 20;
@@ -66,6 +67,34 @@ pub fn create_at_boot(path: &Path, group: &GroupName) -> io::Result<()> {
         .map_err(io::Error::other)
 }
 
+/// Ports that servers are to have after the next reload, by their names in HAProxy.
+pub type NextPorts = BTreeMap<String, u16>;
+
+/// Puts ports into the file before a reload, which would otherwise bring back the old ones.
+pub(crate) fn set_ports(path: &Path, ports: &NextPorts) -> io::Result<()> {
+    match fs::read_to_string(path) {
+        Ok(text) if !ports.is_empty() => replace(path, &with_ports(&text, ports)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn with_ports(text: &str, ports: &NextPorts) -> String {
+    let changed = |line: &str| {
+        let mut fields = Vec::from_iter(line.split(' ').map(str::to_owned));
+        let next = fields.get(NAME).and_then(|name| ports.get(name));
+        if let Some((next, port)) = next.zip(fields.get_mut(PORT)) {
+            *port = next.to_string();
+        }
+        fields.join(" ") + "\n"
+    };
+    text.lines().map(changed).collect()
+}
+
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    Replacement { access: Some(Access::Public), is_durable: false }.write(path, text.as_bytes())
+}
+
 /// File for one backend. It is emptied when this value is dropped, because states that nobody updates do harm.
 pub(super) struct StateFile {
     path: PathBuf,
@@ -85,12 +114,13 @@ impl StateFile {
         states: &str,
         backend: &str,
         servers: &BTreeMap<ServerName, Server>,
+        ports: &NextPorts,
     ) {
-        let text = text(states, backend, servers);
+        let text = with_ports(&text(states, backend, servers), ports);
         if text == self.written && !self.has_failed && self.path.exists() {
             return;
         }
-        let result = self.replace(&text);
+        let result = replace(&self.path, &text);
         if let (Err(error), false) = (&result, self.has_failed) {
             let path = self.path.display();
             tracing::warn!(%path, %error, "a restart of HAProxy will reset the weights for a second");
@@ -102,16 +132,11 @@ impl StateFile {
     pub(super) fn keep(&self) {
         let _ = create(&self.path);
     }
-
-    fn replace(&self, text: &str) -> io::Result<()> {
-        Replacement { access: Some(Access::Public), is_durable: false }
-            .write(&self.path, text.as_bytes())
-    }
 }
 
 impl Drop for StateFile {
     fn drop(&mut self) {
-        let _ = self.replace(&format!("{VERSION}\n"));
+        let _ = replace(&self.path, &format!("{VERSION}\n"));
     }
 }
 

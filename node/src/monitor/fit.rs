@@ -25,6 +25,9 @@ use crate::driver::NodeHandle;
 /// Time for an answer, which may need one of an engine.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 
+/// Pause before a server without an answer is asked again.
+const ASK_EVERY: Duration = Duration::from_millis(250);
+
 /// Servers that are asked at once.
 const AT_ONCE_MAX: usize = 32;
 
@@ -41,11 +44,19 @@ impl Question {
         self,
         node: &NodeHandle,
         servers: BTreeSet<NodeId>,
+        patience: Duration,
     ) -> BTreeMap<NodeId, ServerFit> {
         let question = &Query::Fit(Box::new(self)).encode();
+        let began = std::time::Instant::now();
         let answers = stream::iter(servers).map(|server| async move {
-            let answer = node.ask(server, question.clone(), ANSWERS_WITHIN).await?;
-            Some((server, serde_json::from_slice(&answer).ok()?))
+            loop {
+                let answer = node.ask(server, question.clone(), ANSWERS_WITHIN).await;
+                let fit = answer.and_then(|answer| serde_json::from_slice(&answer).ok());
+                if fit.is_some() || began.elapsed() >= patience {
+                    return Some((server, fit?));
+                }
+                tokio::time::sleep(ASK_EVERY).await;
+            }
         });
         answers.buffer_unordered(AT_ONCE_MAX).filter_map(std::future::ready).collect().await
     }

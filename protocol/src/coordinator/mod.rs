@@ -278,6 +278,7 @@ impl Coordinator {
             let once = !self.evidence.is_double(now, node);
             let is_listed = step.is_none_or(|step| {
                 self.evidence.former_port(now, fleet, &step.group, node).is_none()
+                    && !self.evidence.awaits_ports(now, fleet, &step.group)
             });
             once && is_listed
                 && (goes_on || judge::evidence_allows(now, fleet, &self.evidence, permit))

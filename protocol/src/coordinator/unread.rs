@@ -28,6 +28,16 @@ impl Evidence {
         group.shared_watchers().filter(|it| self.reading(now, fleet, name, *it).is_none()).collect()
     }
 
+    /// Whether a balancer may have a former port, and its reading is probably on its way, as after an election.
+    pub(super) fn awaits_ports(&self, now: Instant, fleet: &Fleet, name: &GroupName) -> bool {
+        let is_due =
+            |node| self.last_read(node, name).is_some_and(|at| now.since(at) < PASSED_OVER_AFTER);
+        fleet.groups().get(name).is_some_and(|group| {
+            !group.settings.edits.former_ports.is_empty()
+                && self.unread(now, fleet, (name, group)).into_iter().any(is_due)
+        })
+    }
+
     /// Says why the own nginx of a living server cannot be read. That makes this server unavailable, and holds up no other.
     pub fn own_nginx_unread(
         &self,

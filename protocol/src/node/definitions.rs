@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::fleet::command::Command;
 use crate::fleet::settings::definition::LocalDefinition;
 use crate::id::GroupName;
 use crate::node::Node;
@@ -40,6 +41,18 @@ impl Node {
             }
         }
         Some(all)
+    }
+
+    /// Whether this is a request to begin before the log has the node's new ports. The leader compares the balancers with those.
+    pub(super) fn awaits_announcement(&self, command: &Command) -> bool {
+        let Command::Begin { permit, .. } = command else { return false };
+        let is_unannounced = || {
+            let name = &self.fleet().permits().get(permit)?.step()?.group;
+            let group = self.fleet().groups().get(name)?;
+            let differs = group.members.get(&self.id())?.ports != *self.config.groups.get(name)?;
+            Some(differs && !group.settings.edits.former_ports.is_empty())
+        };
+        is_unannounced().unwrap_or(false)
     }
 
     /// Returns whether any slot waits for its moment to change its port.

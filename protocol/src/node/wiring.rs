@@ -233,6 +233,7 @@ impl Node {
                 agent::Output::Publish(header) => {
                     self.gossip.handle(now, gossip::Input::Publish(header));
                 }
+                agent::Output::Propose(command) if self.awaits_announcement(&command) => {}
                 agent::Output::Propose(command) => self.propose(now, command),
                 agent::Output::Report(report) => self.report(now, report),
             }

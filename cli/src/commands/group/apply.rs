@@ -58,8 +58,8 @@ pub async fn run(
             .group(&change.group)
             .map(|view| balancers::missing(view, &proposal.after.balancers))
             .unwrap_or_default();
-        let (mut result, lacking) =
-            (result(&proposal, !unset.is_empty()), &proposal.unprepared(&status) | &unset);
+        let lacking = &proposal.unprepared(&status) | &unset;
+        let mut result = result(&proposal, !lacking.is_empty());
         result["unprepared"] = json!(lacking);
         let preparation =
             (!lacking.is_empty()).then(|| format!("\nto be prepared: {}", listed(&lacking)));

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use baton_api::caller::person;
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{GroupView, Status};
@@ -30,7 +29,7 @@ use crate::ssh::mesh::{Mesh, Step};
 pub struct Approval {
     #[command(flatten)]
     pub consent: Consent,
-    /// Let --yes also take a domain from another group, and let a file remove servers, balancers, domains, ports and paths of persist.
+    /// Let --yes also remove servers and balancers, close a port to which users come, and take a domain from another group. A file also needs it to remove a domain or a path of persist.
     #[arg(long)]
     pub allow_removal: bool,
     /// Generation whose change the person has seen. A laptop passes it to the server.
@@ -105,12 +104,10 @@ impl Change {
         check_front(view, &before, &after)?;
         let preview = match has_documents {
             true => {
-                mesh.take(Step::Preview(Box::new(DocumentRequest {
-                    document: after.clone(),
-                    replaces: generation,
-                    dry_run: true,
-                    person: person(),
-                })))
+                mesh.take(Step::Preview(Box::new(DocumentRequest::preview(
+                    after.clone(),
+                    generation,
+                ))))
                 .await?
             }
             false
@@ -164,11 +161,14 @@ impl Change {
             Mesh::Here(_) => async { report(&self, self.order(shared).await?).await }.await,
         };
         let stored = store().await;
-        let exit = outcome.and_then(|exit| stored.map(|()| exit))?;
-        if let Some(prepared) = prepared.filter(|_| exit == Exit::Done) {
-            self.clean_up(shared, mesh, prepared).await?;
+        let outcome = outcome.and_then(|exit| stored.map(|()| exit));
+        match (prepared, outcome.as_ref().map_or_else(|failed| failed.exit, |exit| *exit)) {
+            (Some(prepared), Exit::Done) => self.clean_up(shared, mesh, prepared).await?,
+            // A repeated command no longer sees who has lost a role.
+            (Some(prepared), Exit::Paused) => prepared.warn_of_setups("to remove it afterwards"),
+            _ => {}
         }
-        Ok(exit)
+        outcome
     }
 
     fn relayed(&self) -> Result<Relay, Failed> {

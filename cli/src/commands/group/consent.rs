@@ -1,11 +1,12 @@
 //! Words for the effect of a change, and the consent that it needs.
 
-use baton_api::exit::{Exit, Failed};
+use baton_api::exit::Failed;
 use baton_protocol::fleet::document::preview::{Preview, Removal};
 use baton_protocol::fleet::settings::lines::Lines;
 use baton_protocol::id::NodeName;
 
 use super::change::{Change, Proposal};
+use crate::options::document::outdated_file;
 use crate::provision::preparation::Agreement;
 use crate::terminal::output::tell_line;
 
@@ -18,6 +19,7 @@ pub fn has_work(preview: &Preview) -> bool {
     preview.creates
         || !preview.differences.is_empty()
         || !preview.restarts.is_empty()
+        || !preview.adjusts.is_empty()
         || !preview.leaves.is_empty()
 }
 
@@ -81,16 +83,10 @@ impl Change {
             return Ok(given.agreement(lines));
         }
         tell_line(&proposal.in_words());
-        let is_guarded =
-            |removal: &Removal| self.is_file() || matches!(removal, Removal::TakenDomain(..));
         if given.yes && preview.overwrites {
-            let message = format!(
-                "nothing was changed. If the difference above is right, write generation = {} into the file, or remove that line",
-                proposal.generation
-            );
-            return Err(Failed { exit: Exit::Conflict, message });
+            return Err(outdated_file(proposal.generation));
         }
-        if given.yes && !self.approval.allow_removal && preview.removals.iter().any(is_guarded) {
+        if given.yes && !self.approval.allow_removal && !preview.removals.is_empty() {
             return Err(Failed::refused(
                 "nothing was changed, because --yes alone takes nothing away. If the lines above are right, add --allow-removal",
             ));

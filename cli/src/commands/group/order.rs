@@ -6,9 +6,11 @@ use std::time::Duration;
 use baton_api::caller::person;
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{Exit, Failed};
-use baton_api::request::ByPerson;
+use baton_api::request::{ByPerson, GroupRequest};
 use baton_api::settings::{DefinitionRequest, SettingsRequest, SettingsView};
+use baton_api::view::ServiceState;
 use baton_protocol::fleet::document::Document;
+use baton_protocol::fleet::policy::PolicyChange;
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::id::NodeName;
 use tokio::time::sleep;
@@ -33,6 +35,8 @@ pub struct Applied {
     pub proposal: Proposal,
     /// Settings before it, if the group existed.
     pub earlier: Option<SettingsView>,
+    /// Number of servers that were in service then.
+    pub served: Option<usize>,
     /// Results for a person.
     pub lines: Vec<String>,
 }
@@ -41,6 +45,14 @@ impl Change {
     pub async fn order(&self, shared: &Shared) -> Result<Applied, Failed> {
         let (group, options, client) = (&self.group, &self.options, shared.client());
         let view = view_of(shared, group).await.ok();
+        // The service is no part of the document, and its refusal must leave the group as it is.
+        if let Source::Set(policy, _) = &self.source
+            && policy.service.is_some()
+        {
+            let change =
+                PolicyChange { service: policy.service.clone(), ..PolicyChange::default() };
+            client.set_group(group, &GroupRequest { change, person: person() }).await?;
+        }
         let mut attempts = 1..ATTEMPTS_MAX;
         let proposal = loop {
             let DocumentView { document: before, generation, .. } = client.document(group).await?;
@@ -66,9 +78,16 @@ impl Change {
         if is_reloaded {
             sleep(RELOADED_AFTER).await;
         }
-        let servers = Vec::from_iter(
-            &(&after.servers - &before.servers) | &options.servers.iter().cloned().collect(),
-        );
+        // A repeated command, too, drains no server before its successors serve.
+        let is_awaited = |name: &&NodeName| {
+            let state = view.as_ref().and_then(|view| view.states.get(name.as_str()));
+            !before.servers.contains(name)
+                || options.servers.contains(name)
+                || (!preview.leaves.is_empty()
+                    && preview.differences.is_empty()
+                    && state != Some(&ServiceState::Quarantined))
+        };
+        let servers = Vec::from_iter(after.servers.iter().filter(is_awaited).cloned());
         if is_reloaded || !servers.is_empty() || matches!(self.source, Source::Create) {
             await_joined(shared, group, &servers).await?;
         }
@@ -135,7 +154,12 @@ impl Change {
         lines.extend(
             self.remarks(&proposal, view.as_ref().is_some_and(|view| view.version.is_some())),
         );
-        Ok(Applied { proposal, earlier: view.map(|view| view.settings), lines })
+        Ok(Applied {
+            proposal,
+            served: view.as_ref().and_then(|view| view.serving),
+            earlier: view.map(|view| view.settings),
+            lines,
+        })
     }
 
     async fn replace(
@@ -147,10 +171,8 @@ impl Change {
     ) -> Result<Proposal, Failed> {
         let (client, group) = (shared.client(), &self.group);
         let request = |dry_run| DocumentRequest {
-            document: after.clone(),
-            replaces: generation,
             dry_run,
-            person: person(),
+            ..DocumentRequest::preview(after.clone(), generation)
         };
         let moves_site = after.kind.is_some_and(GroupKind::is_site) && before.port != after.port;
         if self.is_file() || moves_site {
@@ -188,6 +210,15 @@ impl Change {
                 "the adopted unit on {server} runs on, without users. Stop and disable it there"
             )
         }));
+        if matches!(self.source, Source::Set(..))
+            && !self.options.servers.is_empty()
+            && !preview.joined.is_empty()
+        {
+            tell_line(&format!(
+                "warning: a token or node.toml keeps {} in {group}. To take such a server out, add it to --servers once, and then leave it out",
+                listed(&preview.joined)
+            ));
+        }
         let former = before.builder.as_ref().filter(|_| before.builder != after.builder);
         lines.extend(former.map(|name| format!("{name} keeps its key, which deploys to {group}. To revoke it: baton key list, and baton key remove")));
         if self.options.builder.is_some() || before.builder != after.builder {

@@ -31,7 +31,42 @@ pub struct Prepared {
     pub lines: Option<Lines>,
 }
 
+impl Prepared {
+    /// Names the command that cleans up on each server that has lost a role.
+    pub fn warn_of_setups(&self, purpose: &'static str) {
+        let group = &self.proposal.after.name;
+        for name in self.proposal.former() {
+            let fix = Fix::undo_preparation(group).on(name.as_str()).hint(purpose);
+            tell_line(&format!(
+                "warning: {name} keeps its setup for {group}; {}",
+                fix.to_text(relay::reader())
+            ));
+        }
+    }
+}
+
 impl Proposal {
+    /// Returns the servers that lose a role for which root has prepared them.
+    fn former(&self) -> BTreeSet<NodeName> {
+        let Self { before, after, preview, .. } = self;
+        let mut former = &before.balancers - &after.balancers;
+        former.extend(
+            preview
+                .leaves
+                .iter()
+                .filter(|_| before.kind.is_some() || !before.behind.is_empty())
+                .cloned(),
+        );
+        former.extend(
+            after
+                .servers
+                .union(&preview.joined)
+                .filter(|_| !before.behind.is_empty() && after.behind.is_empty())
+                .cloned(),
+        );
+        former
+    }
+
     /// Returns the servers that need more than baton itself.
     fn roles(&self) -> BTreeMap<NodeName, Role> {
         let (Self { before, after, preview, .. }, mut roles) =
@@ -91,6 +126,9 @@ impl Change {
             source.check(&blueprint, lines).await?;
         }
         let mut agreement = self.agreement(&proposal, own.as_ref())?;
+        if proposal.generation > 0 {
+            agreement.rest_on(mesh, group, proposal.generation);
+        }
         let host = host.or_else(|| {
             after
                 .builder
@@ -268,37 +306,16 @@ impl Change {
         &self,
         shared: &Shared,
         mesh: &Mesh,
-        Prepared { proposal, .. }: Prepared,
+        prepared: Prepared,
     ) -> Result<(), Failed> {
-        let (group, Proposal { before, after, preview, .. }) = (&self.group, &proposal);
-        let mut former = &before.balancers - &after.balancers;
-        former.extend(
-            preview
-                .leaves
-                .iter()
-                .filter(|_| before.kind.is_some() || !before.behind.is_empty())
-                .cloned(),
-        );
-        former.extend(
-            after
-                .servers
-                .union(&preview.joined)
-                .filter(|_| !before.behind.is_empty() && after.behind.is_empty())
-                .cloned(),
-        );
+        let proposal = &prepared.proposal;
+        let (group, Proposal { before, after, preview, .. }) = (&self.group, proposal);
+        let former = proposal.former();
         let has_moved = after.kind.is_some_and(GroupKind::is_site)
             && (!preview.restarts.is_empty()
                 || before.port.is_some_and(|port| after.port != Some(port)));
         if !self.approval.consent.prepares() {
-            for name in &former {
-                tell_line(&format!(
-                    "warning: {name} keeps its setup for {group}; {}",
-                    Fix::undo_preparation(group)
-                        .on(name.as_str())
-                        .hint("to remove it")
-                        .to_text(relay::reader())
-                ));
-            }
+            prepared.warn_of_setups("to remove it");
             return Ok(());
         }
         if former.is_empty() && !has_moved {

@@ -1,12 +1,11 @@
 //! `baton group set`: edits the document of a group.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::request::GroupRequest;
 use baton_api::settings::SettingsRequest;
+use baton_api::view::GroupView;
 use baton_api::wall_clock::since_1970;
 use baton_files::time_zone;
 use baton_protocol::fleet::absence::ABSENT_AFTER_MIN;
@@ -26,10 +25,13 @@ use crate::options::shared::Shared;
 use crate::options::value::{
     Percent, named, parse_duration, parse_item, parse_percent, percentages,
 };
-use crate::provision::settings::{Activation, retry_command, view_of, warn_of_effects};
+use crate::provision::settings::{Activation, LOOK_EVERY, retry_command, view_of, warn_of_effects};
 use crate::ssh::mesh::Mesh;
 use crate::terminal::output::{show, tell_line};
 use crate::views::groups::groups_table;
+
+/// Longest wait for the services to count again after a reload of their daemons.
+const HEARD_WITHIN: Duration = Duration::from_secs(20);
 
 /// Set the rollout policy of a group, or its servers, domains, vars, ports and paths. Options that you leave out keep their values.
 ///
@@ -181,13 +183,8 @@ pub async fn run(shared: &Shared, arguments: SetArguments) -> Outcome {
     let unkept = BTreeSet::from_iter(arguments.unset_persist.iter().map(|path| kept_path(path)));
     let source = Source::Set(Box::new(policy.clone()), unkept.clone());
     let change = Change { group, source, options: arguments.options, approval: arguments.approval };
-    let report = async |change: &Change, Applied { proposal, lines, .. }| {
+    let report = async |change: &Change, Applied { proposal, lines, served, .. }| {
         let group = &change.group;
-        if policy.service.is_some() {
-            let change =
-                PolicyChange { service: policy.service.clone(), ..PolicyChange::default() };
-            shared.client().set_group(group, &GroupRequest { change, person: person() }).await?;
-        }
         lines.into_iter().for_each(|line| shared.tell(|| line));
         unkept.difference(&proposal.before.persist).for_each(|path| {
             tell_line(&format!("warning: {path} was no path of persist: baton group show {group}"))
@@ -199,7 +196,15 @@ pub async fn run(shared: &Shared, arguments: SetArguments) -> Outcome {
         }
         tell_layout(shared, change, &proposal).await?;
         match vars.is_empty() {
-            true => tell_policy(shared, group, &policy).await,
+            true => {
+                tell_policy(
+                    shared,
+                    group,
+                    &policy,
+                    served.filter(|_| change.options.concern_layout()),
+                )
+                .await
+            }
             false => {
                 arguments
                     .activation
@@ -246,23 +251,27 @@ async fn tell_layout(
     Ok(())
 }
 
-async fn tell_policy(shared: &Shared, group: &GroupName, policy: &PolicyChange) -> Outcome {
+/// Shows the group, once as many servers are in service as have `served` before.
+async fn tell_policy(
+    shared: &Shared,
+    group: &GroupName,
+    policy: &PolicyChange,
+    served: Option<usize>,
+) -> Outcome {
+    let began = Instant::now();
+    // The daemons take up a change by a reload, after which the leader has to hear of their services anew.
+    let is_known = |view: &GroupView| {
+        view.serving.is_some() && view.serving >= served.map(|served| served.min(view.counted))
+    };
+    while served.is_some()
+        && began.elapsed() < HEARD_WITHIN
+        && !view_of(shared, group).await.is_ok_and(|view| is_known(&view))
+    {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
     let groups = shared.client().groups().await?;
     let set: Vec<_> = groups.into_iter().filter(|it| it.name == group.as_str()).collect();
-    show(shared.output, &set, |groups| {
-        // The daemons take up a change by a reload, after which the leader has to hear of their services anew.
-        let mut groups = groups.clone();
-        for group in groups.iter_mut().filter(|group| group.settling == 0 && group.counted > 0) {
-            group.serving.take_if(|serving| {
-                *serving == 0
-                    && !group
-                        .states
-                        .values()
-                        .any(|state| *state == baton_api::view::ServiceState::Down)
-            });
-        }
-        groups_table(&groups)
-    });
+    show(shared.output, &set, |groups| groups_table(groups));
     if let Some(time) = policy.min_healthy {
         shared.tell(|| {
             format!("{}: a service counts as available after {time:?} of readiness", group)

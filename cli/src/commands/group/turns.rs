@@ -105,13 +105,7 @@ fn unfinished(group: &GroupName, why: &str) -> Failed {
 /// Returns what the present document still asks of the servers.
 async fn work_left(shared: &Shared, group: &GroupName) -> Result<Preview, Failed> {
     let DocumentView { document, generation, .. } = shared.client().document(group).await?;
-    shared
-        .client()
-        .replace_document(
-            group,
-            &DocumentRequest { document, replaces: generation, dry_run: true, person: person() },
-        )
-        .await
+    shared.client().replace_document(group, &DocumentRequest::preview(document, generation)).await
 }
 
 /// Returns that once the idle slots and the balancers have followed. Daemons start anew meanwhile, also the one here.

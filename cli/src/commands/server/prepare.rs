@@ -93,10 +93,18 @@ pub async fn run(
         .await;
     };
     if undo {
-        let doubt = format!(
-            "this server is in no mesh, so baton cannot tell whether it still serves {group}"
-        );
-        if !shared.data_dir.join("mesh").exists()
+        let doubt = match shared.data_dir.join("mesh").exists() {
+            true => shared
+                .client()
+                .status()
+                .await
+                .is_ok_and(|status| removal::balances_unnamed(&status, &group))
+                .then(|| format!("the balancer on this server still sends users to {group}")),
+            false => Some(format!(
+                "this server is in no mesh, so baton cannot tell whether it still serves {group}"
+            )),
+        };
+        if let Some(doubt) = doubt
             && !consent.yes
             && !is_affirmed(&format!("{doubt}. Delete its sites?"))
         {

@@ -1,5 +1,6 @@
 //! `baton server prepare --file`: prepares this server for the roles that a group's document gives it. Ansible, Puppet and Chef run this.
 
+use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::SettingsView;
 use baton_balancer::domains::Grant;
@@ -9,6 +10,7 @@ use baton_provision::preparation::undo::Staying;
 use baton_provision::preparation::{Blueprint, Request, Role, Shown};
 use serde_json::json;
 
+use crate::options::document::outdated_file;
 use crate::options::domain::DomainOptions;
 use crate::options::shared::Shared;
 use crate::provision::preparation::{self, Server, Yes};
@@ -43,14 +45,23 @@ impl ForDocument {
         };
         let (grant, lines) = (Grant::load(group).map_err(Failed::error)?, site.files.lines.read()?);
         self.check_removal(grant.as_ref(), role)?;
+        self.check_change(shared).await?;
+        let (agreement, here) =
+            (self.consent.agreement(lines.as_ref()), Mesh::Here(shared.clone()));
         let blueprint = Blueprint {
             settings: SettingsView::for_preparation(document),
-            lines: lines.clone(),
+            lines,
             certificate: site.bundle()?,
             takes_domains: self.allow_removal
                 && status.group(group).is_some_and(|view| view.version.is_some()),
             ..Blueprint::default()
         };
+        let has_lines = status.group(group).is_some_and(|view| !view.settings.lines.is_empty());
+        if has_lines && blueprint.lines.is_none() && !blueprint.line_parts(role).is_empty() {
+            tell_line(&format!(
+                "warning: {group} has lines of your own, which this command writes only with --lines DIRECTORY. For servers that lack them: baton doctor"
+            ));
+        }
         let wanted = Staying {
             service: role.serves,
             front: role.has_domains || (role.serves && !document.behind.is_empty()),
@@ -61,10 +72,7 @@ impl ForDocument {
         let is_left_over = present.is_some_and(|roles| {
             (grant.is_some() && !wanted.front && !roles.front) || (has_site && !wanted.service)
         });
-        let (request, here) = (
-            Request { keeps_config: self.keep_config, ..blueprint.request(group, role) },
-            Mesh::Here(shared.clone()),
-        );
+        let request = Request { keeps_config: self.keep_config, ..blueprint.request(group, role) };
         if self.dry_run {
             let mut plan: Shown = here.take(Step::Plan(Box::new(request))).await?;
             plan.changes.extend(
@@ -85,13 +93,8 @@ impl ForDocument {
             access: here,
             reloads: present.is_some_and(|roles| roles.service) || role.builds,
         };
-        let changed = preparation::prepare(
-            shared,
-            vec![server],
-            |_| request.clone(),
-            self.consent.agreement(lines.as_ref()),
-        )
-        .await?;
+        let changed =
+            preparation::prepare(shared, vec![server], |_| request.clone(), agreement).await?;
         if is_left_over {
             tell_line(&in_words(own.as_str(), &undo_here(shared, group, wanted).await?));
         }
@@ -106,6 +109,32 @@ impl ForDocument {
             &format!("{own} {words} {group}"),
         );
         Ok(Exit::Done)
+    }
+
+    /// Refuses a file before it changes this server, if `group apply` would refuse it afterwards.
+    async fn check_change(&self, shared: &Shared) -> Result<(), Failed> {
+        let (client, mut after) = (shared.client(), self.document.clone());
+        let DocumentView { exists, generation, document: before } =
+            client.document(&after.name).await?;
+        let nodes = client.nodes().await?;
+        let has_joined = |name: &NodeName| nodes.iter().any(|node| node.name == name.as_str());
+        // Puppet and Chef bring the servers in any order.
+        let is_complete =
+            after.servers.union(&after.balancers).chain(&after.builder).all(has_joined);
+        after.own_certificate &= !after.domains.is_empty();
+        if !exists || !is_complete || before.differences(&after).is_empty() {
+            return Ok(());
+        }
+        let request = DocumentRequest {
+            without_key: true,
+            ..DocumentRequest::preview(after.clone(), generation)
+        };
+        let preview = client.replace_document(&after.name, &request).await?;
+        if preview.overwrites && !self.dry_run {
+            preview.differences.iter().for_each(|change| tell_line(&change.to_string()));
+            return Err(outdated_file(generation));
+        }
+        Ok(())
     }
 
     fn check_removal(&self, grant: Option<&Grant>, role: Role) -> Result<(), Failed> {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::domains::Site;
 use crate::nginx::Shares;
+use crate::state_file::NextPorts;
 use baton_files::access::Access;
 use baton_files::file;
 use baton_host::config::BalancerKind;
@@ -52,6 +53,9 @@ pub struct Mandate {
     pub list: List,
     /// Texts of the file before and after a change whose trial has not ended.
     pub untried: Option<[String; 2]>,
+    /// New ports of that change.
+    #[serde(default, skip_serializing_if = "NextPorts::is_empty")]
+    pub untried_ports: NextPorts,
     /// Reasons why the list does not follow the group, each with the command that helps.
     pub problems: Vec<(String, String)>,
 }

@@ -11,6 +11,7 @@ use super::mandate::Mandate;
 use super::trial::{LOADS_WITHIN, Trial, Verdict};
 use super::{Edit, Request, lookup, server_list, settings};
 use crate::checks::{Checks, loaded_by};
+use crate::state_file::{self, NextPorts};
 use baton_api::client::Client;
 use baton_api::view::BalancerView;
 
@@ -44,9 +45,12 @@ impl Relisting<'_> {
         let running = Checks::read(&view.socket).await?;
         let checks_take = settings::time_of_checks(&haproxy.whole(&after), &self.mandate.backend);
         self.mandate.untried = Some([before, after.clone()]);
+        self.mandate.untried_ports = new_ports(&self.mandate.list, next);
         self.store()?;
         let tried = async {
             haproxy.write(&after).map_err(|it| it.message)?;
+            state_file::set_ports(&view.state_file, &self.mandate.untried_ports)
+                .map_err(|error| format!("{}: {error}", view.state_file.display()))?;
             run_reload(&self.mandate.reload)?;
             let (client, backend) = (self.client, &self.mandate.backend);
             let trial = Trial {
@@ -72,7 +76,12 @@ impl Relisting<'_> {
                 Err(second) => format!("{why}. The old file could not be restored: {second}"),
             });
         }
-        (self.mandate.list, self.mandate.untried) = (next.clone(), None);
+        self.mandate.list.clone_from(next);
+        self.end_trial()
+    }
+
+    fn end_trial(&mut self) -> Result<(), String> {
+        (self.mandate.untried, self.mandate.untried_ports) = Default::default();
         self.store()
     }
 
@@ -116,8 +125,7 @@ impl Relisting<'_> {
             haproxy.write(&before).map_err(|it| it.message)?;
             run_reload(&self.mandate.reload)?;
         }
-        self.mandate.untried = None;
-        self.store()
+        self.end_trial()
     }
 
     /// Stores the mandate.
@@ -125,4 +133,15 @@ impl Relisting<'_> {
         let stored = self.mandate.store(self.data_dir, self.group);
         stored.map_err(|error| format!("{}: {error}", self.data_dir.display()))
     }
+}
+
+fn new_ports(list: &List, next: &List) -> NextPorts {
+    let slots = next
+        .iter()
+        .flat_map(|(name, entry)| entry.ports.balanced().map(move |slot| (name, entry, slot)));
+    let moved = slots.filter_map(|(name, entry, slot)| {
+        let port = entry.ports.of(slot)?;
+        (list.get(name)?.ports.of(slot)? != port).then(|| (slot.of(name).to_string(), port))
+    });
+    moved.collect()
 }

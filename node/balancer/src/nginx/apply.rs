@@ -246,6 +246,7 @@ impl Change {
             ports,
             list,
             untried: None,
+            untried_ports: Default::default(),
             problems: Vec::new(),
         };
         Ok(Self { program, texts, view, mandate, files, steps, warnings })

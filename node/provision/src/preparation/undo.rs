@@ -68,7 +68,8 @@ struct Undo<'a> {
 pub fn undo(group: &GroupName, stays: Option<Staying>) -> Result<Kept, String> {
     let _lock = super::turn::lock()?;
     let mut undo = Undo { group, config: config_in(&config_text()?)?, kept: Kept::default() };
-    if stays.is_none() && Path::new(systemd::UNITS).join(follower_unit(group)).exists() {
+    let is_gone = stays.is_none();
+    if is_gone && Path::new(systemd::UNITS).join(follower_unit(group)).exists() {
         baton_deploy::follow::uninstall(group).map_err(|failed| failed.message)?;
     }
     let stays = stays.unwrap_or_default();
@@ -112,9 +113,12 @@ pub fn undo(group: &GroupName, stays: Option<Staying>) -> Result<Kept, String> {
     if !stays.service {
         undo.list_data();
     }
-    [Unfinished::path(group), baton_host::follower_state::path(Path::new(DATA_DIR), group)]
-        .iter()
-        .try_for_each(|file| delete(file))?;
+    if !undo.kept.has_role {
+        delete(&Unfinished::path(group))?;
+    }
+    if is_gone {
+        delete(&baton_host::follower_state::path(Path::new(DATA_DIR), group))?;
+    }
     // As long as `node.toml` names the group, a repeated command finds this server.
     undo.remove_configuration(Staying { front: has_front, ..stays })?;
     Ok(undo.kept)

@@ -11,6 +11,7 @@ use baton_protocol::fleet::document::preview::Preview;
 use baton_protocol::fleet::event::Refusal;
 use baton_protocol::fleet::policy::Strategy;
 use baton_protocol::id::GroupName;
+use baton_protocol::level::Level;
 use baton_protocol::node::Operation;
 
 use super::{Body, Node, Reply, look, operate, parsed};
@@ -19,6 +20,9 @@ use crate::monitor::fit::Question;
 
 /// Time for a daemon that has just started to get the log.
 const LOG_WITHIN: Duration = Duration::from_secs(15);
+
+/// Time in which a daemon answers again that its preparation has just reloaded.
+const RELOADED_WITHIN: Duration = Duration::from_secs(8);
 
 pub(crate) async fn show(State(node): Node, Path(group): Path<String>) -> Reply<DocumentView> {
     let name: GroupName = parsed(&group)?;
@@ -38,7 +42,7 @@ pub(crate) async fn replace(
     Path(group): Path<String>,
     Body(body): Body<DocumentRequest>,
 ) -> Reply<Preview> {
-    let DocumentRequest { document, replaces, dry_run, person } = body;
+    let DocumentRequest { document, replaces, dry_run, without_key, person } = body;
     if document.name.as_str() != group {
         return Err(Problem::refused(format!(
             "the document is that of {}, and not of {group}",
@@ -51,7 +55,9 @@ pub(crate) async fn replace(
         let (fleet, before) = (this.fleet(), this.fleet().document(&document.name));
         let order = fleet.replacement((&document, replaces), |_| zone, person)?;
         let commands = fleet.commands_for(&order)?;
-        commands.iter().try_for_each(|command| this.may_order(command))?;
+        if !(dry_run && without_key) {
+            commands.iter().try_for_each(|command| this.may_order(command))?;
+        }
         fleet.check_change(&order)?;
         // A silent server must not hold up a change of the policy.
         let is_policy =
@@ -65,11 +71,17 @@ pub(crate) async fn replace(
         let servers = BTreeSet::from_iter(
             members.chain(&order.definition.servers | &order.definition.balancers).filter(|_| asks),
         );
-        Ok((order, commands, servers))
+        // An older baton never answers.
+        let patience = if fleet.level() >= Level::SIXTH && !is_policy {
+            RELOADED_WITHIN
+        } else {
+            Duration::ZERO
+        };
+        Ok((order, commands, servers, patience))
     });
-    let (order, commands, servers) = checked.await?.0.map_err(problem)?;
+    let (order, commands, servers, patience) = checked.await?.0.map_err(problem)?;
     let answers = Question { fit_for: order.group.clone(), definition: order.definition.clone() }
-        .ask(&node, servers)
+        .ask(&node, servers, patience)
         .await;
     let preview = look(&node, move |this, _| this.fleet().preview(&order, &answers))
         .await?

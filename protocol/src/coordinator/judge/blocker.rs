@@ -90,16 +90,25 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Whether a holder of this rollout is in a step with its own deadline.
     pub(super) fn is_holder_moving(self) -> bool {
-        let mut holders = self.permits().filter_map(|permit| self.service(permit.node));
+        let mut holders = self
+            .permits()
+            .filter(|permit| !self.has_former_port(permit.node))
+            .filter_map(|permit| self.service(permit.node));
         holders.any(|holder| {
             matches!(holder.condition, Condition::Moving { .. } | Condition::Settling)
         })
+    }
+
+    /// Whether a holder may not go on until a balancer has its new port, for which there is no deadline.
+    fn has_former_port(self, node: NodeId) -> bool {
+        self.evidence.former_port(self.now, self.fleet, self.name, node).is_some()
     }
 
     /// Whether a holder is moving its service, which has its own deadlines, or a service only starts or waits for `min_healthy`.
     fn is_one_on_its_way(self) -> bool {
         let condition = |node| self.service(node).map(|service| &service.condition);
         let moves = |node| match condition(node) {
+            _ if self.has_former_port(node) => false,
             Some(Condition::Moving { .. }) => true,
             Some(Condition::AwaitsBalancer) | None => false,
             Some(_) => {

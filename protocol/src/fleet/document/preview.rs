@@ -25,7 +25,7 @@ pub struct ServerFit {
     pub ports: Ports,
     /// Slot that has the users.
     pub slot: Slot,
-    /// Those of these ports at which a program listens.
+    /// Ports among these at which a program listens.
     pub listening: BTreeSet<u16>,
     /// Whether root has prepared it for its roles.
     pub is_prepared: bool,
@@ -239,6 +239,11 @@ fn check_followed(
     if let Some(server) = preview.silent.first().filter(|_| drains) {
         return Err(format!(
             "{server} does not answer, so the servers of {name} cannot take turns. Bring it back, or go on without it: baton server quarantine {server} -g {name}"
+        ));
+    }
+    if drains && group.active().is_none() && group.runs_several_releases() {
+        return Err(format!(
+            "{name} runs more than one release, so its servers cannot take turns. First deploy one of them everywhere"
         ));
     }
     if servers.is_empty() || !preview.silent.is_empty() {

@@ -236,6 +236,18 @@ fn a_server_in_service_leaves_under_its_own_permit_and_stays_out() {
         mesh.say(3, left.clone()).outcome.is_err() && mesh.fleet.groups()[&group].counts(node(3))
     );
     mesh.begin(3).unwrap();
+    let order = mesh
+        .order(&read(&format!(
+            "{SHOP}[site]\nrequest_timeout = '5m'\nmax_upload = '1GB'\ncdn = '10.0.0.0/8'"
+        )))
+        .unwrap();
+    let values = [
+        ("Replace", crate::codec::encode(&mesh.fleet.commands_for(&order).unwrap()[0])),
+        ("Left", crate::codec::encode(&left)),
+        ("Settings", crate::codec::encode(&mesh.fleet.groups()[&group].settings)),
+    ];
+    assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::SIXTH));
+    crate::golden::holds("document.txt", include_str!("../../../golden/document.txt"), &values);
     mesh.ok(3, left);
     mesh.ok(
         3,

@@ -11,7 +11,11 @@ fn haproxy_follows_a_new_port_and_a_server_that_leaves() {
     lab["web1"].output("printf 'frontend public\\n  bind :80\\n  default_backend web\\n' >>/etc/haproxy/haproxy.cfg && systemctl reload haproxy");
     lab["web1"].wait_for("curl -sf localhost");
     start_users(&lab, "http://web1/");
-    typed(&lab, "baton group set web --port 9000 && baton group set web --servers web2 --yes", 0);
+    typed(
+        &lab,
+        "baton group set web --port 9000 && baton group set web --servers web2 --yes --allow-removal",
+        0,
+    );
     assert_eq!(answers(&lab, "http://web1/"), "ok web web2 9000");
     assert_all_were_served(&lab);
 }
@@ -31,7 +35,7 @@ fn the_only_server_changes_its_port_and_gives_up_its_own_nginx() {
     assert_all_were_served(&lab);
 
     start_users(&lab, "http://web1:9000/");
-    typed(&lab, "baton group set web --behind none --allow-downtime --yes", 0);
+    typed(&lab, "baton group set web --behind none --allow-downtime --yes --allow-removal", 0);
     lab["web1"].output("nginx -t && ! ss -Hltn | grep ':80 '");
     assert_all_were_served(&lab);
     assert_well(&lab);

@@ -65,7 +65,7 @@ fn a_group_shrinks_and_its_domain_moves_without_a_failed_request() {
     assert!(typed(&lab, take, 2).contains("the group web has shop.example"));
     typed(&lab, &format!("{take} --allow-removal"), 0);
     assert_eq!(answers(&lab, SITE), "ok next web2 8100,ok next web3 8100");
-    typed(&lab, "baton group set web --balancer none --yes", 0);
+    typed(&lab, "baton group set web --balancer none --yes --allow-removal", 0);
     assert_all_were_served(&lab);
     assert_well(&lab);
 }

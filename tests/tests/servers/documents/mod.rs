@@ -2,6 +2,7 @@
 
 mod fronts;
 mod in_service;
+mod newcomers;
 mod sites;
 mod tools;
 

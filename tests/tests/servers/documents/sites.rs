@@ -46,7 +46,7 @@ fn the_settings_reach_each_nginx_and_the_site_changes_its_port() {
     start_users(&lab, SITE);
     typed(
         &lab,
-        "baton group set web --port 9000 --yes && baton group set web --servers web1 --yes",
+        "baton group set web --port 9000 --yes && baton group set web --servers web1 --yes --allow-removal",
         0,
     );
     assert_eq!(answers(&lab, SITE), own);
