@@ -110,6 +110,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::PortMovedInUse | Mutant::LeavesUndrained => {
             return Options { hosts: 5, documents: true, ..Options::default() };
         }
+        Mutant::OnceAfterSilence => return Options { hosts: 5, once: true, ..Options::default() },
         Mutant::PortionByAnybody | Mutant::QuotaIgnored => {
             return Options { hosts: 5, portions: true, ..Options::default() };
         }
@@ -124,7 +125,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 107] = [
+pub const MUTANTS: [Mutant; 108] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -223,6 +224,7 @@ pub const MUTANTS: [Mutant; 107] = [
     Mutant::UnequalServerStarts,
     Mutant::PortMovedInUse,
     Mutant::LeavesUndrained,
+    Mutant::OnceAfterSilence,
     Mutant::VariablesByAnyOperator,
     Mutant::VisitIgnored,
     Mutant::SharedPageBlamed,

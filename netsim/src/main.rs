@@ -48,6 +48,9 @@ struct Args {
     /// Change the ports of the group during the faults, and take a server out of it.
     #[arg(long, global = true, conflicts_with_all = ["upgrades", "site", "settings", "churn"])]
     documents: bool,
+    /// Give the releases a worker that runs once in the group.
+    #[arg(long, global = true, conflicts_with = "upgrades")]
+    once: bool,
     /// Let servers come and go, behind a balancer. Odd seeds have no operators.
     #[arg(long, global = true, conflicts_with_all = ["upgrades", "site"])]
     churn: bool,
@@ -170,6 +173,7 @@ fn main() -> anyhow::Result<()> {
         site: args.site,
         settings: args.settings,
         documents: args.documents,
+        once: args.once,
         churn: args.churn,
         portions: args.portions,
         ..Options::default()
@@ -406,6 +410,7 @@ fn mutants(
                 site: options.site || best.site,
                 settings: options.settings || best.settings,
                 documents: options.documents || best.documents,
+                once: options.once || best.once,
                 ..options.clone()
             },
         };

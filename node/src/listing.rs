@@ -103,14 +103,18 @@ impl Keeper {
             members.retain(|it| group.behind().is_none() || it.node == this.id());
             let ports = allowed_ports(this.fleet(), this.id(), &name, (&list, &ports));
             let is_shared = group.shared_watchers().any(|it| it != this.id());
-            this.agent().has_current_log().then_some((members, ports, is_shared))
+            let maintenance = group.maintenance().map(|suspension| suspension.id);
+            this.agent().has_current_log().then_some((members, ports, is_shared, maintenance))
         });
-        let Some((mut members, ports, is_shared)) = members.await.flatten() else { return Ok(()) };
+        let Some((mut members, ports, is_shared, maintenance)) = members.await.flatten() else {
+            return Ok(());
+        };
         // Only nginx's hash goes by the address.
         let is_shared = is_shared && self.balancer == BalancerKind::Nginx;
-        if is_shared != seen.is_shared {
+        if (is_shared, maintenance) != (seen.is_shared, seen.maintenance) {
             let _lock = mandate::lock(data_dir).map_err(|error| error.to_string())?;
-            let stored = load()?.map(|it| Mandate { is_shared, ..it }.store(data_dir, &group));
+            let stored =
+                load()?.map(|it| Mandate { is_shared, maintenance, ..it }.store(data_dir, &group));
             return stored.unwrap_or(Ok(())).map_err(|error| error.to_string());
         }
         if !node.balancer.follows {

@@ -202,6 +202,8 @@ pub enum Mutant {
     PortMovedInUse,
     /// A server that the document has lost stops its service without a turn.
     LeavesUndrained,
+    /// The workers with `once` move on from a server that is only silent.
+    OnceAfterSilence,
     /// An operator who may not release a service sets its variables.
     VariablesByAnyOperator,
     /// A key that may only deploy promotes its rollout whatever that waits for.

@@ -115,13 +115,17 @@ impl Command {
             | Self::Env(env::Command::Import { .. })
             | Self::Server(server::Arguments { command: Some(server::Command::Add(_)) })
             | Self::Group(
-                group::Command::Create(_) | group::Command::Apply(_) | group::Command::Remove(_),
+                group::Command::Create(_)
+                | group::Command::Apply(_)
+                | group::Command::Convert(_)
+                | group::Command::Remove(_),
             )
             | Self::Adopt(_)
             | Self::Upgrade(_)
             | Self::Doctor
             | Self::Web(_) => Divided(Needs::Node),
 
+            Self::Guard(arguments) if arguments.all => Divided(Needs::Node),
             Self::Guard(_) => NamedServer(Feed::Own),
             Self::Join(_)
             | Self::Config(config::Command::Set { value: None, .. })
@@ -174,7 +178,11 @@ impl Command {
             | Self::Top(_)
             | Self::Rollout(_)
             | Self::Group(
-                group::Command::Set(_) | group::Command::List | group::Command::Show { .. },
+                group::Command::Set(_)
+                | group::Command::List
+                | group::Command::Maintenance(_)
+                | group::Command::Freeze(_)
+                | group::Command::Show { .. },
             )
             | Self::Token(_)
             | Self::Task(_)

@@ -40,6 +40,9 @@ pub struct NginxArguments {
     /// Set no cookie during a canary. Each request may then reach either version.
     #[arg(long)]
     no_cookie: bool,
+    /// Also add includes to your own sites: the log for the error guard, the cookie for canaries, and the page for maintenance.
+    #[arg(long)]
+    sites: bool,
     /// Write the files. nginx tests them before they are kept, and then loads them.
     #[arg(long)]
     apply: bool,
@@ -86,10 +89,14 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
 
 async fn for_nginx(
     shared: &Shared,
-    NginxArguments { group, upstream, no_cookie, apply }: NginxArguments,
+    NginxArguments { group, upstream, no_cookie, sites, apply }: NginxArguments,
 ) -> Outcome {
-    let request =
-        nginx::Request { group: group.resolve(&shared.client()).await?, upstream, no_cookie };
+    let request = nginx::Request {
+        group: group.resolve(&shared.client()).await?,
+        upstream,
+        no_cookie,
+        edits_sites: sites,
+    };
     match apply {
         true => show(shared, nginx::apply(&shared.caller(), &request).await?),
         false => print_line(&nginx::difference(&shared.caller(), &request).await?),

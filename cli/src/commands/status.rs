@@ -172,7 +172,12 @@ fn places(overview: &Overview, group: &GroupView) -> String {
         let ago = span(since_1970().as_secs().saturating_sub(at));
         format!("the last rollout ended {ago} ago ({})", local_time(at))
     });
-    let parts: Vec<_> = servers.into_iter().map(place).chain(ended).collect();
+    let once = group
+        .once
+        .as_ref()
+        .filter(|_| group.maintenance().is_none())
+        .and_then(|once| Some(format!("workers with once on {}", once.server.as_ref()?)));
+    let parts: Vec<_> = servers.into_iter().map(place).chain(once).chain(ended).collect();
     let traffic = group
         .traffic
         .iter()

@@ -56,6 +56,7 @@ pub fn address_of(views: &[SiteView]) -> Option<Url> {
 /// Returns the public address of a group. A first release has had no regular visit yet.
 pub fn address_in(status: &Status, name: &GroupName) -> Option<Url> {
     match status.sites.get(name.as_str()) {
+        _ if status.group(name).is_some_and(|group| group.maintenance().is_some()) => None,
         Some(site) if site.is_off || !site.views.is_empty() => address_of(&site.views),
         _ => {
             let group = status.group(name).filter(|group| group.version.is_some())?;

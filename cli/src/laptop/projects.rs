@@ -112,7 +112,8 @@ impl Project {
     }
 }
 
-fn path() -> Option<PathBuf> {
+/// Returns the file with all projects of this user.
+pub fn path() -> Option<PathBuf> {
     let named = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
     Some(
         named("XDG_CONFIG_HOME")

@@ -1,8 +1,9 @@
 //! Maintenance of servers, under the same caps as rollouts. `baton guard`, `baton drain` and `baton upgrade` share this.
 //!
-//! * [`permit`]: the permit for work on this server; [`wait`]: follows a maintenance until it reaches a state
+//! * [`permit`]: the permit for work on this server; [`wait`]: follows a maintenance until it reaches a state; [`turns`]: work on each server of a group
 
 pub mod permit;
+pub mod turns;
 pub mod wait;
 
 use std::time::{Duration, Instant};
@@ -21,6 +22,10 @@ const REPORTED_WITHIN: Duration = EVIDENCE_AGE_MAX.saturating_mul(2);
 
 /// Pause between two looks at the services.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Words of the failures that come after the work. The exit code of `guard` may also be that of its command.
+pub const SUCCEEDED: &str = "the command has succeeded, but";
+pub const PARTLY_BACK: &str = "is over, but not all of its services are in use";
 
 /// Work for which a server needs a permit.
 pub enum Work {
@@ -84,7 +89,7 @@ async fn check_last_report(client: &Client, server: &str) -> Result<(), Failed> 
         return Ok(());
     }
     let message = format!(
-        "the maintenance of {server} is over, but not all of its services are in use: {}. The next rollout can \
+        "the maintenance of {server} {PARTLY_BACK}: {}. The next rollout can \
          repair them",
         ill.join("; ")
     );

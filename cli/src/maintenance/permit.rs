@@ -4,11 +4,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{Exit, Failed};
+use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
 
 use super::wait::{End, Goal, wait};
-use super::{Work, check_services, report, request};
+use super::{SUCCEEDED, Work, check_services, report, request};
 use crate::options::shared::Shared;
 use crate::terminal::output::tell_line;
 use crate::terminal::signals::Signals;
@@ -34,6 +35,26 @@ pub async fn take_permit(
         if matches!(work, Work::Reboot) { "there is no reboot" } else { "the command was not run" };
     let id = request(&shared.client(), None, work).await?;
     await_permit(shared, signals, (server, id), not_done, timeout).await
+}
+
+/// Like [`take_permit`], but goes on under the permit of an earlier attempt at the same work, if that has left the server out of service.
+pub async fn resume_or_take_permit(
+    shared: &Shared,
+    signals: &mut Signals,
+    server: &str,
+    work: Work,
+    timeout: Duration,
+) -> Result<MaintenanceId, Failed> {
+    let is_same = |open: &MaintenanceView| {
+        open.node == server && matches!(&work, Work::Described(text) if *text == open.work)
+    };
+    match shared.client().maintenance().await?.into_iter().find(is_same) {
+        Some(open) if open.state != MaintenanceState::Returning => {
+            report_surely(shared, open.id, WorkState::Open, server).await?;
+            await_permit(shared, signals, (server, open.id), "nothing was done", timeout).await
+        }
+        _ => take_permit(shared, signals, server, work, timeout).await,
+    }
 }
 
 /// Waits for the permit of a request, and withdraws the request if it does not come. `not_done` says what then fails to happen.
@@ -83,7 +104,7 @@ pub async fn finish(
         End::Interrupted(obstacle) => {
             let obstacle = obstacle.map(|it| format!(": {it}")).unwrap_or_default();
             let message = format!(
-                "the command has succeeded, but {server} is not back{obstacle}. Its permit closes once all \
+                "{SUCCEEDED} {server} is not back{obstacle}. Its permit closes once all \
                  services are ready. To leave them to the next rollout: baton return {server}"
             );
             Err(Failed { message, exit: Exit::Paused })

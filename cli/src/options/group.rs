@@ -71,6 +71,21 @@ fn choose(groups: &[(&str, Option<&str>)], service: Option<&str>) -> Result<Grou
     }
 }
 
+/// Group that a subcommand of `baton group` is about.
+#[derive(Debug, clap::Args)]
+pub struct GroupArgument {
+    /// Group that is meant [default: the only group of the mesh].
+    group: Option<GroupName>,
+    /// The same as GROUP, as other commands take it.
+    #[arg(short = 'g', long = "group", value_name = "GROUP", conflicts_with = "group")]
+    named: Option<GroupName>,
+}
+
+impl GroupArgument {
+    pub fn option(self) -> GroupOption {
+        GroupOption { group: self.group.or(self.named) }
+    }
+}
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,7 @@
 //! Steps that several commands take to set up a mesh, a server or a group.
 
 pub mod balancers;
+pub mod conversion;
 pub mod deployers;
 pub mod founding;
 pub mod lines;

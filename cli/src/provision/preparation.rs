@@ -42,6 +42,11 @@ pub struct Yes {
 }
 
 impl Yes {
+    /// Returns the options of a command that writes no lines.
+    pub fn plain(yes: bool) -> Self {
+        Self { yes, accept_lines: Vec::new() }
+    }
+
     /// Returns the state before any question. The command may have lines of its `own`.
     pub fn agreement(&self, own: Option<&Lines>) -> Agreement {
         let hashes = self
@@ -211,7 +216,7 @@ impl Agreement {
     }
 
     /// Shows what is new in the plans of these servers, and asks unless the person has agreed already.
-    fn ask(&mut self, plans: &[(String, Shown)]) -> Result<(), Failed> {
+    pub fn ask(&mut self, plans: &[(String, Shown)]) -> Result<(), Failed> {
         let mut alike: Vec<(&Shown, Vec<&str>)> = Vec::new();
         for (server, plan) in plans {
             match alike.iter_mut().find(|(it, _)| *it == plan) {
@@ -316,7 +321,7 @@ pub async fn prepare(
 }
 
 /// Takes a step on each server, a few at a time. A failure names all servers that have one, and ends with `advice`.
-async fn on_all<T: DeserializeOwned + Send + 'static>(
+pub async fn on_all<T: DeserializeOwned + Send + 'static>(
     steps: Vec<(Mesh, Step)>,
     advice: &str,
 ) -> Result<Vec<T>, Failed> {

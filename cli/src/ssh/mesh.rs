@@ -16,6 +16,7 @@ use baton_protocol::id::{ChunkHash, GroupName, KeyId, KeyName, NodeName};
 use baton_protocol::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::trust::credential::Rights;
 use baton_provision::admission::{credential, token};
+use baton_provision::conversion::{Proposal, Subject, Target};
 use baton_provision::preparation::model::Model;
 use baton_provision::preparation::{Request, Shown, carry_out, front, plan};
 use serde::de::DeserializeOwned;
@@ -136,6 +137,10 @@ pub enum Step {
     LinesHere(GroupName),
     /// Replaces those of the mesh.
     StoreLines { group: GroupName, lines: Lines, dry_run: bool },
+    /// Gives the conversion of this server, in words.
+    ProposeConversion(GroupName, Target),
+    /// Makes it, under a permit.
+    Convert(GroupName, Target, Box<Proposal>),
     /// Gives the setup of each server that answers.
     LocalSetups,
     /// Gives the document of a group.
@@ -173,6 +178,14 @@ impl Step {
             Self::Preview(request) => {
                 let request = DocumentRequest { person: person(), ..*request };
                 json!(caller.client.replace_document(&request.document.name, &request).await?)
+            }
+            Self::ProposeConversion(group, target) => json!(
+                Subject::inspect(&group, target).await.map_err(Failed::refused)?.proposal(target)
+            ),
+            Self::Convert(group, target, seen) => {
+                crate::provision::conversion::here(shared, &group, target, &seen)
+                    .await
+                    .map(|()| Value::Null)?
             }
             Self::Complete => json!(complete(shared).await?),
             Self::Describe(group) => {

@@ -8,6 +8,7 @@ pub mod rollout;
 #[cfg(test)]
 pub mod samples;
 pub mod transfer;
+mod turns;
 
 use baton_api::view::{AuditView, GateView, PastRollout, first_line, local_time};
 use baton_protocol::artifact::origin::{Origin, short_commit};

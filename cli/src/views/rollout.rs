@@ -22,11 +22,15 @@ use crate::terminal::output::{Format, done, in_one_line, or_dash, print_line};
 use crate::terminal::progress::bar;
 use crate::views::causes::Causes;
 use crate::views::gate_in_words;
+use crate::views::turns::Turns;
 
 /// Pause between two lines about the traffic.
 const TRAFFIC_EVERY: Duration = Duration::from_secs(15);
 
-/// Reports the progress of a rollout: as a bar on a terminal, and elsewhere as one line or JSON object per event.
+/// Time without news after which a log hears what the rollout waits for. An ordinary turn takes less.
+const SILENT_FOR: Duration = Duration::from_secs(30);
+
+/// Reports the progress of a rollout: as a bar on a terminal, as a line for each turn elsewhere, or as one JSON object per event.
 pub struct Report {
     format: Format,
     bar: Option<ProgressBar>,
@@ -41,6 +45,10 @@ pub struct Report {
     /// Notes on users' files that were reported, and warnings of visits.
     notes: BTreeSet<String>,
     causes: Causes,
+    turns: Turns,
+    has_told_wait: bool,
+    /// Time of the last line with news.
+    told_at: Instant,
     patience: Patience,
     /// Time at which the reason for a wait of the error guard was reported last.
     suspicion_told_at: Option<Instant>,
@@ -58,6 +66,9 @@ impl Report {
             traffic_told_at: Instant::now(),
             notes: BTreeSet::new(),
             causes: Causes::default(),
+            turns: Turns::default(),
+            has_told_wait: false,
+            told_at: Instant::now(),
             patience: Patience::new(Instant::now()),
             suspicion_told_at: None,
         }
@@ -71,7 +82,13 @@ impl Report {
     }
 
     fn due_traffic(&mut self, view: &RolloutView) -> Vec<String> {
-        if view.over || self.traffic_told_at.elapsed() < TRAFFIC_EVERY {
+        let mut versions = view.traffic.iter().flat_map(|traffic| &traffic.versions);
+        let has_trouble = versions.any(|version| {
+            version.restarts > 0 || version.requests.is_some_and(|count| count.failed > 0)
+        });
+        let pause =
+            if has_trouble || self.format == Format::Json { TRAFFIC_EVERY } else { SILENT_FOR * 4 };
+        if view.over || self.traffic_told_at.elapsed() < pause {
             return Vec::new();
         }
         self.traffic_told_at = Instant::now();
@@ -79,10 +96,25 @@ impl Report {
     }
 
     fn new_notes(&mut self, view: &RolloutView) -> Vec<String> {
-        let notes = view.nodes.iter().flat_map(|node| {
-            node.notes.iter().map(|note| format!("note: on {}, {}", node.name, first_line(note)))
-        });
-        notes.filter(|note| self.notes.insert(note.clone())).collect()
+        let mut servers = BTreeMap::<_, Vec<_>>::new();
+        for (node, note) in view
+            .nodes
+            .iter()
+            .flat_map(|node| node.notes.iter().map(move |note| (node, first_line(note))))
+        {
+            // The first server with a note is named at once, and the others together in the end.
+            let is_due = self.format == Format::Json
+                || view.over
+                || view.phase == RolloutState::Paused
+                || self.notes.insert(note.to_owned());
+            if is_due && self.notes.insert(format!("{} {note}", node.name)) {
+                servers.entry(note).or_default().push(node.name.as_str());
+            }
+        }
+        servers
+            .into_iter()
+            .map(|(note, servers)| format!("note: on {}, {note}", servers.join(", ")))
+            .collect()
     }
 
     /// Returns the warnings of visits, each for the first server that has it, and what holds up the servers.
@@ -107,6 +139,12 @@ impl Report {
             lines.push(format!("the rollout waits for more requests: {suspicion}"));
         }
         lines
+    }
+
+    /// Names the first server whose drain waits for connections. The others have the same users.
+    fn first_wait(&mut self, view: &RolloutView) -> Option<String> {
+        let line = view.nodes.iter().find_map(awaited_connections)?;
+        (!std::mem::replace(&mut self.has_told_wait, true)).then_some(line)
     }
 
     fn newly_left_open(&mut self, view: &RolloutView) -> Vec<String> {
@@ -142,18 +180,30 @@ impl RolloutReport for Report {
         if let Some(bar) = &self.bar {
             remarks.iter().for_each(|line| bar.suspend(|| print_line(line)));
             bar.set_length(view.nodes.len() as u64);
-            bar.set_position(there(view));
+            bar.set_position((view.arrived + view.prepared) as u64);
             bar.set_message(in_one_line(&headline(view)).into_owned());
         } else {
-            let before = self.last.as_ref().map(events);
-            let before = before.unwrap_or_default();
+            let is_text = self.format == Format::Text;
+            let facts = |view: &RolloutView| {
+                if is_text { [of_rollout(view), failures(view)].concat() } else { events(view) }
+            };
+            let before = self.last.as_ref().map(facts).unwrap_or_default();
             let mut news =
-                Vec::from_iter(events(view).into_iter().filter(|event| !before.contains(event)));
-            match awaited(view).filter(|_| news.is_empty() && self.format == Format::Text) {
-                Some(step) => news.extend(self.patience.line(Instant::now(), &step)),
-                None => self.patience = Patience::new(Instant::now()),
+                Vec::from_iter(facts(view).into_iter().filter(|event| !before.contains(event)));
+            let staged = if is_text { Vec::new() } else { self.newly_staged(view) };
+            if is_text {
+                let at = if self.last.is_some() { 0 } else { news.len() };
+                news.splice(at..at, self.turns.line(view));
+                news.extend(self.first_wait(view));
             }
-            let found = [self.newly_staged(view), remarks, self.new_results(view)].concat();
+            match awaited(view).filter(|_| news.is_empty() && is_text) {
+                Some(_) if self.told_at.elapsed() < SILENT_FOR => {}
+                Some(step) => news.extend(self.patience.line(Instant::now(), &step)),
+                None => {
+                    (self.patience, self.told_at) = (Patience::new(Instant::now()), Instant::now())
+                }
+            }
+            let found = [staged, remarks, self.new_results(view)].concat();
             for event in found.into_iter().chain(news) {
                 match self.format {
                     Format::Text => print_line(&event),
@@ -173,16 +223,6 @@ impl RolloutReport for Report {
             Format::Text => print_line(&last_word(view)),
         }
     }
-}
-
-/// Number of counted members that have reached the target of the rollout.
-fn there(view: &RolloutView) -> u64 {
-    let green = view.nodes.iter().filter(|node| node.prepared && prepares(view)).count();
-    (view.arrived + green) as u64
-}
-
-fn prepares(view: &RolloutView) -> bool {
-    view.switch == Some(SwitchStep::Preparing) && !view.back
 }
 
 fn headline(view: &RolloutView) -> String {
@@ -246,7 +286,7 @@ fn node_in_words(node: &RolloutNode) -> String {
 
 /// Returns one line for each fact about the current state. The caller skips those that it has already printed.
 /// [`last_word`] prints a service's last lines at the end.
-fn events(view: &RolloutView) -> Vec<String> {
+fn of_rollout(view: &RolloutView) -> Vec<String> {
     let mut events = Vec::new();
     let reason = view.reason.as_ref().map(|reason| format!(": {}", for_reader(first_line(reason))));
     let stage = stage(view);
@@ -271,11 +311,6 @@ fn events(view: &RolloutView) -> Vec<String> {
     if view.leader.is_none() && !view.over {
         events.push("this node knows of no leader. If that lasts: baton doctor".to_owned());
     }
-    let target = if view.back || view.phase == RolloutState::RollingBack {
-        view.previous.as_ref()
-    } else {
-        Some(&view.version)
-    };
     events.extend(view.control.iter().map(|server| {
         format!(
             "{} is suspect, and no old server is left: {server} goes back to {} for a comparison",
@@ -290,17 +325,47 @@ fn events(view: &RolloutView) -> Vec<String> {
             _ => {}
         }
     }
+    events
+}
+
+/// Returns a line for each cause, with all servers that have it.
+fn failures(view: &RolloutView) -> Vec<String> {
+    let mut servers = BTreeMap::<_, Vec<_>>::new();
+    for node in &view.nodes {
+        node.failure.iter().for_each(|failure| {
+            servers.entry(first_line(failure)).or_default().push(node.name.as_str())
+        });
+    }
+    servers
+        .into_iter()
+        .map(|(failure, servers)| format!("{} failed: {failure}", baton_api::view::named(&servers)))
+        .collect()
+}
+
+fn awaited_connections(node: &RolloutNode) -> Option<String> {
+    let step = node
+        .condition
+        .as_ref()
+        .filter(|step| node.permit.is_some() && released_text::step(step).awaits_connections)?;
+    Some(format!("{} is {step}", node.name))
+}
+
+/// Returns the facts of the rollout, and those of each server, for programs.
+fn events(view: &RolloutView) -> Vec<String> {
+    let mut events = of_rollout(view);
+    let target = if view.back || view.phase == RolloutState::RollingBack {
+        view.previous.as_ref()
+    } else {
+        Some(&view.version)
+    };
     // A server that is back comes before the next permit. Otherwise it would look as if both were down.
     let (holders, others): (Vec<_>, Vec<_>) =
         view.nodes.iter().partition(|node| node.permit.is_some());
     for node in others.into_iter().chain(holders) {
         if node.permit.is_some() {
             events.push(format!("{} has a permit", node.name));
-            // Otherwise nothing would be printed for the whole `drain.timeout`.
-            let wait =
-                node.condition.as_ref().filter(|it| released_text::step(it).awaits_connections);
-            events.extend(wait.map(|step| format!("{} is {step}", node.name)));
-        } else if node.prepared && prepares(view) {
+            events.extend(awaited_connections(node));
+        } else if node.prepared && view.prepares() {
             let port = node.instances.get(1).and_then(|green| green.port);
             events.extend(
                 port.map(|port| format!("{} has {} ready on port {port}", node.name, view.version)),

@@ -5,6 +5,7 @@ use core::time::Duration;
 use baton_protocol::agent::releases::StoreEvent;
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::agent::visit::real_site::SiteVisit;
+use baton_protocol::agent::worker_orders::WorkerOrder;
 use baton_protocol::disk::Token;
 use baton_protocol::id::NodeId;
 use baton_protocol::node::Input;
@@ -25,6 +26,8 @@ pub(crate) enum News {
     NoTwin { daemon_run: u64 },
     /// The server has done with the group that it has left.
     Cleared { daemon_run: u64 },
+    /// The workers that an order forbids have stopped.
+    WorkersLimited { daemon_run: u64, order: WorkerOrder },
     /// The daemon's timeout is due.
     Wake { daemon_run: u64 },
     /// The daemon gets the time of its wall clock.
@@ -82,6 +85,10 @@ impl World {
             News::Cleared { daemon_run } => self.in_daemon_run(host, daemon_run).then(|| {
                 Input::Cleared(group(), baton_protocol::agent::removed_groups::Remains::AdoptedUnit)
             }),
+            News::WorkersLimited { daemon_run, order } => self
+                .in_daemon_run(host, daemon_run)
+                .then(|| self.workers_limited(host, order))
+                .flatten(),
             News::NoTwin { daemon_run } => self
                 .in_daemon_run(host, daemon_run)
                 .then_some(Input::TwinSought { is_found: false }),

@@ -52,6 +52,8 @@ impl World {
             Output::Service(instance, action) => self.act(host, instance.slot, &action),
             Output::Task(action) => self.task_action(host, action),
             Output::Job(action) => self.job_action(host, action),
+            Output::LimitWorkers(name, _) if name == site() || !self.mesh.has_once => {}
+            Output::LimitWorkers(_, order) => self.limit_workers(host, order),
             Output::Clear(_) => {
                 self.after(Duration::ZERO, Event::News(host, News::Cleared { daemon_run }));
                 self.after(

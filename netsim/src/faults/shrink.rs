@@ -22,6 +22,7 @@ impl Failure {
             portions,
             settings,
             documents,
+            once,
             mutant,
             without,
             story,
@@ -46,6 +47,7 @@ impl Failure {
                 words.extend(portions.then(|| "--portions".to_owned()));
                 words.extend(settings.then(|| "--settings".to_owned()));
                 words.extend(documents.then(|| "--documents".to_owned()));
+                words.extend(once.then(|| "--once".to_owned()));
             }
         }
         words.extend(mutant.map(|mutant| format!("--mutant {mutant:?}")));

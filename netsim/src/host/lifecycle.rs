@@ -157,6 +157,7 @@ impl World {
         self.hosts[host].config.boot.0 += 1;
         self.hosts[host].tasks.clear();
         self.hosts[host].run = None;
+        self.hosts[host].once = Default::default();
         self.crash_follower(host, wait);
         self.crash_for(host, wait) || died
     }
@@ -199,6 +200,7 @@ impl World {
         machine.lost = true;
         machine.tasks.clear();
         machine.run = None;
+        machine.once = Default::default();
         self.touched.extend(machine.store.sealed());
         self.gone.insert(machine.config.node, machine.config.name.clone());
     }

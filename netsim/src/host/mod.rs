@@ -13,6 +13,7 @@ pub mod gates;
 mod hooks;
 pub mod jobs;
 pub mod lifecycle;
+pub mod once;
 mod portions;
 mod real_site;
 pub mod service;

@@ -12,6 +12,7 @@ use crate::faults::liar::Liar;
 use crate::faults::timed_effects::TimedEffects;
 use crate::host::disk::Disk;
 use crate::host::jobs::HostRun;
+use crate::host::once::OnceWorker;
 use crate::host::service::Service;
 use crate::host::shutdown::Shutdown;
 use crate::host::store::Store;
@@ -78,6 +79,7 @@ pub(crate) struct SimulatedHost {
     pub(crate) assets: BTreeSet<ReleaseId>,
     /// Tasks that were started since the machine's last boot.
     pub(crate) tasks: BTreeMap<PermitId, HostTask>,
+    pub(crate) once: OnceWorker,
     /// Last run of the job since the boot.
     pub(crate) run: Option<HostRun>,
     /// Steady clock of the host at the start of the run, in microseconds.
@@ -123,6 +125,7 @@ impl SimulatedHost {
             assets: BTreeSet::new(),
             tasks: BTreeMap::new(),
             run: None,
+            once: OnceWorker::default(),
             offset,
             drift_ppm: 0,
             wall_ahead: 0,

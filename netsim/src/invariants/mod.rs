@@ -28,6 +28,7 @@ mod jobs;
 mod levels;
 mod log;
 mod maintenance;
+mod once;
 mod operators;
 mod ownership;
 mod port;

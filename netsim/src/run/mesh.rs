@@ -73,6 +73,8 @@ pub(crate) struct Mesh {
     pub(crate) on_timeout: OnTimeout,
     /// Timeout of the job that releases have, which is due each minute; `None` if they have none.
     pub(crate) job_timeout: Option<Duration>,
+    /// Whether releases have a worker with `once`.
+    pub(crate) has_once: bool,
 }
 
 /// Parses a name that is known to be valid.
@@ -99,7 +101,14 @@ impl Mesh {
         let root = SecretKey::from_seed(secret(rng));
         let signer = SecretKey::from_seed(secret(rng));
         let signer = Signer::appoint(&root, signer, name("ann"), Rights::all(), None);
-        Self { root, signer, assets: false, job_timeout: None, on_timeout: OnTimeout::Stop }
+        Self {
+            root,
+            signer,
+            assets: false,
+            job_timeout: None,
+            has_once: false,
+            on_timeout: OnTimeout::Stop,
+        }
     }
 
     pub(crate) fn root(&self) -> &SecretKey {
@@ -261,6 +270,7 @@ impl Mesh {
             files: 1,
             ready_path: None,
             is_grpc: false,
+            has_once: false,
             closed: Vec::new(),
             intended: Default::default(),
             build: None,
@@ -302,6 +312,7 @@ impl Mesh {
             files: 3,
             ready_path: None,
             is_grpc: false,
+            has_once: self.has_once,
             closed: Vec::new(),
             intended: Default::default(),
             build: None,
@@ -384,6 +395,7 @@ fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
         writable: Vec::new(),
         has_workers_beside_files: false,
         has_runtime: false,
+        once: Vec::new(),
         site: Default::default(),
     }
 }

@@ -10,6 +10,7 @@ mod documents;
 pub mod guard_trial;
 pub(crate) mod maintenance;
 pub mod mesh;
+mod once;
 pub mod operators;
 pub mod requests;
 pub mod seed;

@@ -46,6 +46,8 @@ pub struct Options {
     pub settings: bool,
     /// Whether the ports and the servers of the group change.
     pub documents: bool,
+    /// Whether releases have a worker with `once`.
+    pub once: bool,
     /// Whether servers come and go. Odd seeds then have no operators.
     pub churn: bool,
     /// Whether seeds send portions before they announce a release.
@@ -73,6 +75,7 @@ impl Default for Options {
             site: false,
             settings: false,
             documents: false,
+            once: false,
             churn: false,
             portions: false,
             mutant: None,
@@ -174,6 +177,7 @@ fn run_to_end(seed: u64, options: &Options) -> Result<Summary, Failure> {
     let mut world = World::new(rng, &shape, options.loud);
     world.mesh.assets = shape.assets;
     world.mesh.job_timeout = shape.job_timeout;
+    world.mesh.has_once = options.once;
     world.mesh.on_timeout = options.story.as_ref().map(|it| it.on_timeout).unwrap_or_default();
     world.timeline = options.picture.then(Timeline::default);
     world.note(&format!("seed {seed}: {shape:?}"));

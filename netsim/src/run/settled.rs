@@ -28,7 +28,9 @@ impl Director {
         if crate::invariants::dead_balancer::stays_off(world) {
             return Some("the balancer counts as off, although its node is back".to_owned());
         }
-        if let Some(reason) = super::site::unsettled(world) {
+        if let Some(reason) =
+            super::site::unsettled(world).or_else(|| super::once::unsettled(world))
+        {
             return Some(reason);
         }
         let last = fleet.groups().get(&group()).and_then(|group| group.rollouts.last());

@@ -170,6 +170,7 @@ impl Director {
         self.work(world);
         self.tend_site(world);
         self.edit_document(world);
+        self.free_seat(world);
         if world.now > self.plan.last {
             self.mend(world);
         }

@@ -27,6 +27,11 @@ fn hold_with(options: &Options, seeds: impl Iterator<Item = u64>) {
 }
 
 #[test]
+fn a_worker_with_once_never_runs_twice() {
+    hold_with(&Options { hosts: 5, once: true, ..Options::default() }, 1..=SEEDS);
+}
+
+#[test]
 fn every_property_holds_under_faults_even_seeds() {
     hold((1..=SEEDS).filter(|seed| seed % 2 == 0));
 }
@@ -209,6 +214,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::UnequalServerStarts
         | Mutant::PortMovedInUse
         | Mutant::LeavesUndrained
+        | Mutant::OnceAfterSilence
         | Mutant::VariablesByAnyOperator
         | Mutant::PortionByAnybody
         | Mutant::QuotaIgnored

@@ -56,6 +56,7 @@ commands! {
     replace_server(server) => "baton server replace {server} USER@HOST",
     restart(group) => "baton restart -g {group}",
     roll_back(group) => "baton rollback -g {group}",
+    server_off(server) => "baton server off {server}",
     show_rollout(group) => "baton rollout show -g {group}",
     unadopt(group) => "baton unadopt -g {group}",
     undo_preparation(group) => "baton server prepare -g {group} --undo",

@@ -287,3 +287,14 @@ pub struct After {
     /// Id of the last event that the client has. With 0, it gets all that the node has kept.
     pub after: Option<EventId>,
 }
+
+/// Request to begin or end the maintenance of a group, or its freeze.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SuspensionRequest {
+    /// Kind of the suspension.
+    pub kind: baton_protocol::fleet::suspension::SuspensionKind,
+    /// Reason; without one, the suspension ends.
+    pub reason: Option<String>,
+    /// Person who acts.
+    pub person: String,
+}

@@ -26,8 +26,8 @@ use super::remote_request::{
 use super::request::{
     Accepted, ActionRequest, After, ByPerson, CredentialRequest, DeployRequest, FetchRequest,
     GroupRequest, LimitsRequest, Lines, MaintenanceRequest, OrderRequest, OverrideRequest,
-    PlanRequest, QuarantineRequest, RestartRequest, RightsRequest, SeedRequest, TakeoverRequest,
-    TaskRequest, TokenRequest, Which, WorkReport,
+    PlanRequest, QuarantineRequest, RestartRequest, RightsRequest, SeedRequest, SuspensionRequest,
+    TakeoverRequest, TaskRequest, TokenRequest, Which, WorkReport,
 };
 use super::settings::{
     BalancerSetup, Builds, DefinitionRequest, Effects, LinesRequest, SettingsChanged,
@@ -150,6 +150,8 @@ routes! {
     POST "/v1/groups/{group}/balancers/{name}" set_up_balancer(group, name) -> BalancerSetup;
     "Let a group do without the balancers that it has lost"
     DELETE "/v1/groups/{group}/lost-balancers" forget_balancers(group) with ByPerson -> Accepted;
+    "Begin or end the maintenance of a group, or its freeze"
+    POST "/v1/groups/{group}/suspension" suspend(group) with SuspensionRequest -> Accepted;
     "Replace the own lines for nginx and PHP"
     POST "/v1/groups/{group}/lines" set_lines(group) with LinesRequest -> Accepted;
     "Write those lines into a file that only the daemon's user can read; null if this node cannot read them"

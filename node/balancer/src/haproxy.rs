@@ -129,18 +129,27 @@ impl Balancer for Reader {
                     }
                 }
             }
+            let mandate = Mandate::load(data_dir, group).ok().flatten();
             // The file comes first: once the leader knows of a drain, a restart of HAProxy must not undo it.
             match (&answers, &status) {
                 (Ok(answers), BalancerStatus::Seen(servers)) => {
-                    let mandate = Mandate::load(data_dir, group).ok().flatten();
-                    let ports = mandate.map(|mandate| mandate.untried_ports).unwrap_or_default();
+                    let ports = mandate
+                        .as_ref()
+                        .map(|mandate| mandate.untried_ports.clone())
+                        .unwrap_or_default();
                     file.update(&answers.states, backend, servers, &ports)
                 }
                 _ => file.keep(),
             }
             let is_http = matches!(&status, BalancerStatus::Seen(all) if all.values().any(|it| it.requests.is_some()));
             let site = is_http.then(|| sites.get(group).cloned().unwrap_or_default());
-            readings.push(Sight { group: group.clone(), status, remarks: Vec::new(), site });
+            readings.push(Sight {
+                group: group.clone(),
+                status,
+                remarks: Vec::new(),
+                site,
+                closure: None,
+            });
         }
         readings
     }

@@ -27,6 +27,7 @@ use baton_protocol::agent::balancer::BalancerStatus;
 use baton_protocol::agent::listing::List;
 use baton_protocol::agent::remark::Remark;
 use baton_protocol::agent::visit::Site;
+use baton_protocol::fleet::suspension::Closure;
 use baton_protocol::id::GroupName;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
@@ -54,6 +55,8 @@ pub struct Sight {
     pub remarks: Vec<Remark>,
     /// Site in front of the group, if the balancer reaches that by HTTP.
     pub site: Option<Site>,
+    /// State of the sites, while they show the page of a maintenance.
+    pub closure: Option<Closure>,
 }
 
 /// Load balancer on this machine.

@@ -4,4 +4,5 @@
 
 pub mod admission;
 pub mod adoption;
+pub mod conversion;
 pub mod preparation;

@@ -31,15 +31,22 @@ pub fn is_waiting() -> bool {
 pub fn go_on<'a>(stale: impl Iterator<Item = (&'a GroupName, &'a GroupConfig)>) {
     for (group, config) in stale {
         tracing::info!(%group, "this server has missed a rollout, and starts the service only with the group's release");
-        if let Err(error) = hold_back(group, config) {
+        if let Err(error) = hold_back(group, config, &config.unit_names()) {
             tracing::error!(%group, error, "the service starts with the release that it has");
         }
     }
     let _ = fs::remove_file(WAITS); // the time may be up
 }
 
-fn hold_back(group: &GroupName, config: &GroupConfig) -> Result<(), String> {
-    let units = config.unit_names();
+/// Keeps the workers of a group from starting. Its maintenance may have begun while this server was off.
+pub fn hold_workers(group: &GroupName, config: &GroupConfig) {
+    if let Err(error) = hold_back(group, config, &config.workers) {
+        tracing::error!(%group, error, "the workers run for a moment, in spite of the maintenance");
+    }
+}
+
+/// Marks these units, and the workers that baton has written.
+fn hold_back(group: &GroupName, config: &GroupConfig, units: &[String]) -> Result<(), String> {
     let is_own = |unit: &&str| {
         units.iter().any(|it| it == unit) || unit.starts_with(&config.unit.worker_prefix())
     };
@@ -70,4 +77,9 @@ pub fn release(group: &GroupName, other_slot: Option<&str>) {
             let _ = fs::remove_file(entry.path()); // a unit that is skipped makes the start fail
         }
     }
+}
+
+/// Lets one unit start again.
+pub(crate) fn release_unit(unit: &str) {
+    let _ = fs::remove_file(mark(unit)); // most have none
 }

@@ -20,6 +20,7 @@ use super::kind::ServiceKind;
 use super::offer::SharedOffer;
 use super::preparation::Sharing;
 use super::secrets::Secrets;
+use super::worker_limits::SharedLimits;
 use super::{runtime, systemd};
 use baton_files::image::{self, ImageName};
 use baton_host::config::{GroupConfig, SecondSlot};
@@ -38,6 +39,7 @@ pub struct Launcher {
     pub(crate) notes: Notes,
     pub(crate) draft: Draft,
     pub(crate) offer: SharedOffer,
+    pub(crate) limits: SharedLimits,
 }
 
 /// Clients that may reach an instance.
@@ -209,7 +211,12 @@ impl Launcher {
         let mut vars = given.vars.clone();
         vars.extend(self.config.vars.clone());
         vars.extend(self.port(audience).map(|port| ("port".to_owned(), port)));
-        let mut spec = fill(spec, &vars).map_err(|it| it.to_string())?;
+        let completed = self
+            .conversion()?
+            .filter(|_| spec.needs_own_unit())
+            .map(|conversion| conversion.complete(spec));
+        let mut spec =
+            fill(completed.as_ref().unwrap_or(spec), &vars).map_err(|it| it.to_string())?;
         self.add_variables(&mut spec, &given);
         let port = vars.get("port").and_then(|port| port.parse().ok());
         let listen = spec.drain.address().map_err(|it| it.to_string())?;

@@ -28,6 +28,11 @@ impl SharedOffer {
         self.0.send_replace(offer);
     }
 
+    /// Lets the instances look at their settings and their site now.
+    pub(crate) fn wake(&self) {
+        self.0.send_modify(|_| {});
+    }
+
     fn get(&self) -> Offer {
         self.0.borrow().clone()
     }

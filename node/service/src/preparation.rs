@@ -78,7 +78,9 @@ impl Launcher {
 
     /// Returns the home directory that baton gives to that user. Its own users have none, and `www-data` does not own its one.
     pub(crate) fn home(&self) -> Option<PathBuf> {
-        self.user().filter(|user| !user::owns_home(user)).map(|user| Path::new(HOMES).join(user))
+        self.user()
+            .filter(|user| self.config.converted.is_none() && !user::owns_home(user))
+            .map(|user| Path::new(HOMES).join(user))
     }
 
     fn has_directory(&self) -> bool {
@@ -99,6 +101,12 @@ impl Launcher {
     /// directory as it is if that has files, also if it shares it with another group.
     pub(crate) fn admit(&self, launch: &Launch) -> Result<(), String> {
         self.check_kind(launch)?;
+        if self.kind.start() == Start::DropIn && !launch.spec.once.is_empty() {
+            return Err(format!(
+                "a worker with once needs units that baton writes: baton group convert {}",
+                self.group
+            ));
+        }
         launch.container.as_ref().and_then(|it| it.config.engine.obstacle()).map_or(Ok(()), Err)?;
         self.check_writable(launch)?;
         let (directory, is_new) = (self.directory(), !self.has_run(&self.group));

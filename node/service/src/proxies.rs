@@ -65,6 +65,7 @@ impl Launcher {
         };
         launch.kind.has_process()
             && launch.kind.start() != Start::DropIn
+            && self.config.converted.is_none()
             && !launch.spec.run.env.contains_key(VARIABLE)
             && !own_variables(&self.config.unit_of(self.slot)).contains(VARIABLE)
             && !is_in_image()

@@ -8,6 +8,7 @@ use baton_protocol::agent::jobs::JobAction;
 use baton_protocol::agent::removed_groups::Remains;
 use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::agent::task::TaskAction;
+use baton_protocol::agent::worker_orders::WorkerOrder;
 use baton_protocol::fleet::task::TaskOutcome;
 use baton_protocol::id::{GroupName, NodeName, PermitId};
 use baton_protocol::node::settings::Offer;
@@ -34,6 +35,7 @@ use super::supervisor::shim::ShimSupervisor;
 use super::supervisor::shim_workers;
 use super::supervisor::unit::UnitSupervisor;
 use super::tasks::{self, TaskRunner};
+use super::worker_limits::{Limiting, SharedLimits};
 use super::{instance, logs, systemd};
 use crate::agent_check::AgentCheck;
 use baton_files::error::StoreError;
@@ -71,6 +73,7 @@ pub struct Services {
     /// Draft of each group. One slot makes it, and the other one takes it up.
     drafts: BTreeMap<GroupName, Draft>,
     offers: BTreeMap<GroupName, SharedOffer>,
+    limits: BTreeMap<GroupName, SharedLimits>,
     /// Signal that ends all services when the machine shuts down.
     pub shutdown: Shutdown,
 }
@@ -92,6 +95,7 @@ impl Services {
             notes: groups.keys().map(|name| (name.clone(), Notes::default())).collect(),
             drafts: groups.keys().map(|name| (name.clone(), Draft::default())).collect(),
             offers: groups.keys().map(|name| (name.clone(), SharedOffer::default())).collect(),
+            limits: groups.keys().map(|name| (name.clone(), SharedLimits::default())).collect(),
             groups,
             node: config.name.clone(),
             run_dir: config.run_dir.clone(),
@@ -111,6 +115,31 @@ impl Services {
         self.secrets.learn_values(revisions.flat_map(|it| readable(it)));
         if let Some(shared) = self.offers.get(group) {
             shared.set(offer);
+        }
+    }
+
+    /// Returns the work that stops the workers which an order forbids. It gives `None` if another order comes first.
+    pub fn limit_workers(
+        &self,
+        group: &GroupName,
+        order: WorkerOrder,
+    ) -> impl Future<Output = Option<()>> + use<> {
+        let launcher = self.launcher(&Slot::First.of(group));
+        let limiting = Limiting {
+            group: group.clone(),
+            order,
+            limits: self.limits.get(group).cloned().unwrap_or_default(),
+            adopted: launcher.iter().flat_map(|launcher| launcher.config.workers.clone()).collect(),
+            run_dir: self.run_dir.clone(),
+            shim: self.shim.clone(),
+        };
+        limiting.limits.want(order);
+        async move {
+            limiting.carry_out().await?;
+            if let Some(launcher) = launcher {
+                launcher.await_site(&limiting.run_dir.join(limiting.group.as_str()), order).await;
+            }
+            limiting.limits.is_wanted(order).then_some(())
         }
     }
 
@@ -280,7 +309,20 @@ impl Services {
         let notes = self.notes.get(&group)?.clone();
         let draft = self.drafts.get(&group)?.clone();
         let offer = self.offers.get(&group)?.clone();
-        Some(Launcher { group, slot, kind, config, store, secrets, sharing, notes, draft, offer })
+        let limits = self.limits.get(&group)?.clone();
+        Some(Launcher {
+            group,
+            slot,
+            kind,
+            config,
+            store,
+            secrets,
+            sharing,
+            notes,
+            draft,
+            offer,
+            limits,
+        })
     }
 }
 

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
+use baton_host::nginx::maintenance;
+use baton_protocol::agent::worker_orders::WorkerOrder;
 use baton_protocol::baton_toml::site::SiteRules;
 use baton_protocol::id::ReleaseId;
 
@@ -19,6 +21,9 @@ use baton_host::store::write_atomically;
 
 /// Name of the file that exists from before a change of the includes until nginx has loaded them.
 const LOAD_DUE: &str = "site-load-due";
+
+/// Pause between two looks at a site that is to change.
+const LOOK_EVERY: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Says why the root or the fallback of a release cannot lie where it does.
 pub(crate) fn kept_path(rules: &SiteRules, persist: &[PathBuf]) -> Option<String> {
@@ -75,6 +80,36 @@ impl Launcher {
         self.write_site(dir, self.rules_of(launch), None, balancers).await
     }
 
+    /// Waits until nginx shows or has ended the page of a maintenance, as the order says.
+    pub(crate) async fn await_site(&self, dir: &Path, order: WorkerOrder) {
+        let has_site = self.config.site.is_some()
+            && self.has_run(&self.group)
+            && Edition::of_site(&self.group) == Edition::Second;
+        let is_closed = || {
+            std::fs::read_to_string(site::include(&self.group, "rules"))
+                .is_ok_and(|text| text.contains(maintenance::LOCATION))
+        };
+        while has_site
+            && self.limits.is_wanted(order)
+            && (is_closed() != order.closes_site || dir.join(LOAD_DUE).exists())
+        {
+            self.offer.wake();
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        // The workers of nginx from before end with their last request.
+        let find = || Program::find().and_then(|program| Ok(program.pid_file(&program.test()?)));
+        if has_site
+            && order.closes_site
+            && let Ok(pid_file) = blocking(find).await
+        {
+            while self.limits.is_wanted(order)
+                && Workers::find(&pid_file).is_ok_and(|workers| !workers.old.is_empty())
+            {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        }
+    }
+
     async fn write_site(
         &self,
         dir: &Path,
@@ -102,6 +137,7 @@ impl Launcher {
                 rules: &rules,
                 former,
                 proxies: proxies.as_ref(),
+                is_closed: crate::worker_limits::closes_site(&dir),
                 own,
             }
             .files();

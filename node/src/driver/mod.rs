@@ -362,7 +362,8 @@ impl Driver {
                             }
                             Some(result) = from.results.recv() => self.take_result(result),
                             Some(result) = from.gates.recv() => self.feed(result),
-                            Some(Sight { group, status, remarks, site }) = from.readings.recv() => {
+                            Some(Sight { group, status, remarks, site, closure }) = from.readings.recv() => {
+                                self.take_closure(&group, closure);
                                 if self.node.agent().remarks().get(&group).map_or(&[][..], Vec::as_slice) != remarks {
                                     self.feed(Input::Remarks(group.clone(), remarks));
                                 }
@@ -434,6 +435,17 @@ impl Driver {
         let has_none = self.config.groups.is_empty();
         if let Some(stale) = self.node.agent().stale_groups().or(has_none.then(Default::default)) {
             self.awaits_boot = false;
+            for (name, config) in &self.config.groups {
+                let group = self
+                    .node
+                    .fleet()
+                    .groups()
+                    .get(name)
+                    .filter(|_| self.node.agent().has_current_log());
+                if group.is_some_and(|group| group.maintenance().is_some()) {
+                    boot::hold_workers(name, config);
+                }
+            }
             boot::go_on(self.config.groups.iter().filter(|(name, _)| stale.contains(*name)));
         }
     }
@@ -515,6 +527,7 @@ impl Driver {
             }
             Output::Task(action) => self.run_task(action),
             Output::Job(action) => self.run_job(action),
+            Output::LimitWorkers(group, order) => self.limit_workers(group, order),
             Output::Clear(group) => self.clear(group),
             Output::Settings(group, offer) => self.means.services.take_offer(&group, offer),
             Output::VisitSite(group, order) => self.visit_site(group, order),

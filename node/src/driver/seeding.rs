@@ -123,6 +123,7 @@ impl Driver {
             known: self.known_releases(),
             engines: Engines::of(&self.config),
             units: self.config.groups.values().map(|group| group.unit.clone()).collect(),
+            has_converted: self.config.groups.values().any(|group| group.converted.is_some()),
         };
         self.seeded.start(context, seed, answer, free_from);
     }
@@ -180,6 +181,8 @@ struct SeedContext {
     credentials: KnownCredentials,
     known: Vec<SignedHeader>,
     units: Vec<UnitConfig>,
+    /// Whether a group keeps the commands of its former units.
+    has_converted: bool,
     engines: Engines,
 }
 
@@ -194,7 +197,7 @@ impl SeedContext {
     }
 
     fn has_adopted_unit(&self) -> bool {
-        self.units.iter().any(UnitConfig::is_adopted)
+        self.has_converted || self.units.iter().any(UnitConfig::is_adopted)
     }
 
     /// Refuses a release that some servers may be unable to read.
@@ -395,6 +398,7 @@ mod tests {
             level: Level::LOWEST,
             engines: Engines::default(),
             units: Vec::new(),
+            has_converted: false,
         };
         let seed = Seed {
             source: source.path().to_owned(),

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use baton_protocol::agent::jobs::JobAction;
 use baton_protocol::agent::task::TaskAction;
+use baton_protocol::agent::worker_orders::WorkerOrder;
+use baton_protocol::fleet::suspension::{Closure, SiteClosure};
 use baton_protocol::id::GroupName;
 use baton_protocol::node::Input;
 use baton_protocol::slot::Slot;
@@ -54,6 +56,31 @@ impl Driver {
                 }
                 told = now;
             }
+        });
+    }
+
+    /// Tells the node how far its balancer has closed the sites of a group. baton closes none of HAProxy.
+    pub(super) fn take_closure(&mut self, group: &GroupName, closure: Option<Closure>) {
+        let behind_haproxy = self
+            .node
+            .fleet()
+            .groups()
+            .get(group)
+            .filter(|_| self.config.balancer.backends.contains_key(group));
+        let closure =
+            closure.or_else(|| Some((behind_haproxy?.maintenance()?.id, SiteClosure::Incomplete)));
+        if self.node.agent().closure(group) != closure {
+            self.feed(Input::Closure(group.clone(), closure));
+        }
+    }
+
+    /// Stops the workers that an order forbids.
+    pub(super) fn limit_workers(&self, group: GroupName, order: WorkerOrder) {
+        let (work, tell) =
+            (self.means.services.limit_workers(&group, order), self.tell_result.clone());
+        tokio::spawn(async move {
+            work.await?;
+            tell.send(Input::WorkersLimited(group, order)).await.ok()
         });
     }
 

@@ -88,7 +88,8 @@ pub(crate) fn answerer(config: Config, board: Arc<Board>) -> AnswerQuery {
             Query::Needs(question) => later(&looks, question.answer()),
             Query::Output(question) => question.answer(from, node, config, &reads),
             Query::Site(group) => {
-                let is_http = node.agent().site(&group).is_some();
+                let is_http =
+                    node.agent().site(&group).is_some() && node.agent().closure(&group).is_none();
                 let known = node.fleet().groups().get(&group);
                 let releases = known.into_iter().flat_map(|known| {
                     known.stable.into_iter().chain(known.active().map(|rollout| rollout.release))

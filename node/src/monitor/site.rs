@@ -24,7 +24,7 @@ const MISSING_MAX: usize = 5;
 pub(crate) async fn of(node: &NodeHandle, group: GroupName) -> Vec<SiteView> {
     let question = Query::Site(group.clone()).encode();
     let watchers = node.look(move |this, _| {
-        let group = this.fleet().groups().get(&group);
+        let group = this.fleet().groups().get(&group).filter(|group| group.maintenance().is_none());
         let all = group.into_iter().flat_map(|it| &it.watchers);
         let near =
             all.filter(|it| **it == this.id() || this.connected().any(|other| other == **it));

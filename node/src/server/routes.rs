@@ -95,6 +95,7 @@ pub(super) fn all() -> Api {
         .add(routes::quarantine(), members::quarantine)
         .add(routes::balancer_off(), members::balancer_off)
         .add(routes::roles(), members::roles)
+        .add(routes::suspend(), groups::suspend)
         .add(routes::forget_balancers(), members::forget_balancers)
         .add(routes::remove_node(), members::remove)
         .add(routes::dismiss_node(), members::dismiss)

@@ -8,6 +8,7 @@ use crate::agent::maintenance::HeldMaintenance;
 use crate::agent::retention::History;
 use crate::agent::task::HeldTask;
 use crate::agent::visit::VisitRule;
+use crate::agent::worker_orders::{Orders, WorkerOrder};
 use crate::artifact::header::SignedHeader;
 use crate::fleet::Fleet;
 use crate::fleet::group::{Group, GroupMember, Standing};
@@ -48,6 +49,8 @@ pub struct DesiredState {
     pub inherited: BTreeMap<ReleaseId, SignedHeader>,
     /// Stages whose gates are to be measured, if the node can measure any.
     pub gated: GatedStages,
+    /// Limits for the workers of each group.
+    pub workers: Orders,
 }
 
 impl DesiredState {
@@ -80,7 +83,10 @@ impl DesiredState {
         desired.abandoned = fleet.abandoned().to_vec();
         desired.task = task;
         desired.inherited = fleet.inherited().map(|(id, it)| (id, it.signed.clone())).collect();
+        desired.workers =
+            desired.removed.iter().map(|name| (name.clone(), WorkerOrder::default())).collect();
         for (name, group) in fleet.groups() {
+            desired.workers.extend(WorkerOrder::of(group, node).map(|order| (name.clone(), order)));
             for job in group.timetable.jobs.values() {
                 desired.interrupted.extend(job.interrupted_on(node).map(|due| job.id(name, due)));
             }
@@ -179,6 +185,8 @@ fn visit_rule(fleet: &Fleet, group: &Group, held: Option<&Permit>) -> VisitRule 
         group.rollouts.iter().next_back().filter(|it| held.is_some() || !it.phase.is_over());
     match rollout {
         _ if fleet.level() < Level::FIFTH || group.is_going_back() => VisitRule::Off,
+        // A page would reach the database that a person works on.
+        _ if group.maintenance().is_some() => VisitRule::Off,
         Some(it) if it.is_back() || held.is_some_and(|permit| it.is_control(permit)) => {
             VisitRule::Off
         }

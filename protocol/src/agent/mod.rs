@@ -7,7 +7,7 @@
 //! * [`maintenance`]: work of people on this server; [`task`]: commands of a release; `begin`: the first step of both
 //! * [`log_wait`]: the start of services after a boot; [`listing`]: the servers that the balancer beside this node is to have,
 //!   and [`reach`] their addresses; [`remark`]: lines of its configuration that work against baton; [`certificate`]: its domains
-//! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service
+//! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service; [`worker_orders`]: which workers may run
 //! * [`balancer`]: traffic that load balancers send to a service, and their [`requests`] and [`routes`]; [`gates`]: checks that a release must pass;
 //!   [`visit`]: whether the pages of a new instance work
 //! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count; [`port`]: whether
@@ -41,6 +41,7 @@ pub mod task;
 mod tests;
 pub mod visit;
 pub mod warm_up;
+pub mod worker_orders;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -53,6 +54,7 @@ use crate::fleet::command::Command;
 use crate::fleet::job::RunId;
 use crate::fleet::permit::PermitPhase;
 use crate::fleet::removed_group::GroupRemoval;
+use crate::fleet::suspension::Closure;
 use crate::fleet::task::TaskOutcome;
 use crate::id::{
     GateName, GroupName, Incarnation, MeshId, Nonce, PermitId, ReleaseId, Round, ServiceName,
@@ -81,6 +83,7 @@ use service::{Process, ServiceEvent};
 use task::{TaskAction, TaskHolder};
 use visit::real_site::{SiteOrder, SiteVisit, SiteVisits};
 use visit::{Site, VisitWord};
+use worker_orders::{WorkerOrder, WorkerOrders};
 
 /// Time without progress after which a release's missing chunks are requested anew. The swarm recovers from losses
 /// sooner; this covers what it does not notice.
@@ -123,6 +126,10 @@ pub enum Input {
     Leftovers(Vec<Leftover>),
     /// The runtime has done what it can about the service of a removed group.
     Cleared(GroupName, Remains),
+    /// No worker runs any more that this order forbids.
+    WorkersLimited(GroupName, WorkerOrder),
+    /// State of the sites that the balancer beside this node has for a group in maintenance.
+    Closure(GroupName, Option<Closure>),
     /// Status of the local balancer for a group.
     BalancerStatus(GroupName, BalancerStatus),
     /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
@@ -160,6 +167,8 @@ pub enum Output {
     Job(JobAction),
     /// Removed group whose service is to be stopped for good. Answered by `Cleared`.
     Clear(GroupName),
+    /// Limits for the workers of a group. Answered by `WorkersLimited`, unless another order comes first.
+    LimitWorkers(GroupName, WorkerOrder),
     /// Measurement of a gate to make. Answered by `Measured`.
     Measure(Measurement),
     /// Visit of a real site to make. Answered by `SiteVisited`.
@@ -198,6 +207,8 @@ pub struct Agent {
     task: TaskHolder,
     jobs: JobHolder,
     removed: RemovedGroups,
+    workers: WorkerOrders,
+    closures: BTreeMap<GroupName, Closure>,
     library: ReleaseManager,
     /// Release that was seeded here last. It is kept even if it is old, as its rollout may follow.
     last_seeded: Option<ReleaseId>,
@@ -260,6 +271,8 @@ impl Agent {
             task: TaskHolder::new(nonce),
             jobs: JobHolder::new(nonce),
             removed: RemovedGroups::default(),
+            workers: WorkerOrders::default(),
+            closures: BTreeMap::new(),
             library: ReleaseManager::new(mesh),
             last_seeded: None,
             requested: BTreeMap::new(),
@@ -338,6 +351,8 @@ impl Agent {
             sites: self.sites.clone(),
             old_sites: self.old_sites.clone(),
             site_visits: self.site_visits.report(now),
+            workers: self.workers.fulfilled.clone(),
+            closures: self.closures.clone(),
             remarks: self
                 .remarks
                 .iter()
@@ -360,6 +375,11 @@ impl Agent {
     /// Returns the remarks on the balancer beside this node.
     pub fn remarks(&self) -> &BTreeMap<GroupName, Vec<Remark>> {
         &self.remarks
+    }
+
+    /// Returns how far this balancer has closed the sites of a group.
+    pub fn closure(&self, group: &GroupName) -> Option<Closure> {
+        self.closures.get(group).copied()
     }
 
     /// Returns the site that this balancer has in front of a group.
@@ -472,6 +492,10 @@ impl Agent {
             self.log_wait = LogWait::Over;
         } else {
             self.desired.assignments.values_mut().for_each(|it| it.wanted = None);
+        }
+        if self.has_current_log() {
+            let news = self.workers.follow(&self.desired.workers).into_iter();
+            self.outputs.extend(news.map(|(name, order)| Output::LimitWorkers(name, order)));
         }
         self.maintenance.follow(self.desired.maintenance.clone());
         self.task.follow(self.desired.task.clone());
@@ -780,6 +804,11 @@ impl Machine for Agent {
             Input::Remarks(name, mut remarks) => {
                 remarks.truncate(REMARKS_MAX);
                 self.remarks.insert(name, remarks);
+            }
+            Input::WorkersLimited(name, order) => self.workers.confirm(name, order),
+            Input::Closure(name, closure) => {
+                self.closures.remove(&name);
+                self.closures.extend(closure.map(|closure| (name, closure)));
             }
             Input::OldSites(groups) => self.old_sites = groups,
             Input::Site(name, site) => {

@@ -10,7 +10,9 @@ use crate::agent::remark::Remark;
 use crate::agent::requests::Details;
 use crate::agent::visit::real_site::SiteVisit;
 use crate::agent::visit::{Site, VisitReport};
+use crate::agent::worker_orders::Orders;
 use crate::codec::Field;
+use crate::fleet::suspension::Closure;
 use crate::id::{GroupName, Incarnation, PermitId, ReleaseId, RevisionId, RolloutId, Round};
 use crate::released_text;
 use crate::slot::Slot;
@@ -51,12 +53,18 @@ pub struct Report {
     /// Visits of real sites that the leader has just ordered.
     #[serde(with = "Field::<6>")]
     pub site_visits: BTreeMap<GroupName, SiteVisit>,
+    /// Orders under which no forbidden worker runs here any more.
+    #[serde(with = "Field::<6>")]
+    pub workers: Orders,
+    /// Sites that this balancer has closed, each with its maintenance.
+    #[serde(with = "Field::<6>")]
+    pub closures: BTreeMap<GroupName, Closure>,
 }
 
 impl Report {
     /// Removes what a mesh below the sixth level cannot carry.
     pub(super) fn lower_to_fifth(&mut self) {
-        (self.old_sites, self.site_visits) = Default::default();
+        (self.old_sites, self.site_visits, self.workers, self.closures) = Default::default();
         self.sites.values_mut().for_each(|site| site.headers.clear());
         for ServiceReport { visit, .. } in self.services.values_mut() {
             (visit.is_on, visit.lacks_page, visit.missing_files) = Default::default();
@@ -114,6 +122,8 @@ impl Report {
             && self.out_under == other.out_under
             && self.gates == other.gates
             && self.site_visits == other.site_visits
+            && self.workers == other.workers
+            && self.closures == other.closures
     }
 }
 

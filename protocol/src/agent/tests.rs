@@ -97,6 +97,7 @@ fn upgrade() -> SignedHeader {
         files: 1,
         ready_path: None,
         is_grpc: false,
+        has_once: false,
         closed: Vec::new(),
         intended: Default::default(),
         build: None,

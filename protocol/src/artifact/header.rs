@@ -61,6 +61,9 @@ pub struct Header {
     /// Answers that are no failures. The leader needs them.
     #[serde(with = "Field::<6>")]
     pub intended: Intended,
+    /// Whether a worker runs on only one server of the group, which the leader chooses.
+    #[serde(with = "Field::<6>")]
+    pub has_once: bool,
 }
 
 /// Reference to a chunk, as manifests use it.

@@ -61,6 +61,9 @@ pub struct ServiceSpec {
     /// Whether a build has put runtimes into the release, which its processes find first.
     #[serde(with = "Field::<5>")]
     pub has_runtime: bool,
+    /// Workers that run on only one server of the group.
+    #[serde(with = "Field::<6>")]
+    pub once: Vec<WorkerName>,
     /// Rules for the web server, if the release has no process.
     #[serde(with = "Field::<6>")]
     pub site: SiteRules,

@@ -127,7 +127,7 @@ impl Scheduler {
             self.hindered.insert(id.clone(), reason.clone());
             return Some(missed_once(id.due, reason.clone()));
         }
-        if !is_kept && look.group.policy.jobs_off {
+        if !is_kept && (look.group.policy.jobs_off || look.group.maintenance().is_some()) {
             return Some(missed_once(id.due, "jobs were turned off at that moment".to_owned()));
         }
         let release = look.group.timetable.release?;

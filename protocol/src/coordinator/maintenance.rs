@@ -6,11 +6,13 @@ use std::collections::BTreeSet;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::evidence::Evidence;
+use crate::coordinator::once::Seating;
 use crate::fleet::Fleet;
 use crate::fleet::cap::has_room;
 use crate::fleet::command::{Command, MaintenanceGrant};
 use crate::fleet::group::Group;
 use crate::fleet::maintenance::Maintenance;
+use crate::fleet::maintenance::WorkState;
 use crate::fleet::permit::Permit;
 use crate::id::{GroupName, NodeId};
 use crate::time::Instant;
@@ -79,8 +81,7 @@ pub fn judge(
         out.extend(&unavailable);
         if !has_room(limit, &out, node) {
             let out = out.into_iter().filter(|it| *it != node);
-            let out = out.map(|it| absence(now, fleet, evidence, name, it));
-            let out = out.collect::<Vec<_>>().join("; ");
+            let out = absences(now, fleet, evidence, name, out);
             return Err(format!("{limit} of {name} may be out of service at once, and {out}"));
         }
         if let Some(zone) =
@@ -108,6 +109,10 @@ pub fn judge(
             others.join(", ")
         ));
     }
+    let hands_over = |group| Seating::of(now, fleet, evidence, group).is_handed_over_by(node);
+    if fleet.permit_of(node).is_none() && fleet.groups().iter().any(hands_over) {
+        return Err(format!("{} first hands over its workers with once", fleet.called(node)));
+    }
     Ok(grant)
 }
 
@@ -115,6 +120,30 @@ pub fn judge(
 pub(super) fn silent_voters(now: Instant, fleet: &Fleet, evidence: &Evidence) -> BTreeSet<NodeId> {
     let voters = fleet.voters().voters.values().copied();
     voters.filter(|node| evidence.fresh(now, fleet, *node).is_none()).collect()
+}
+
+/// Describes the servers that use up a cap. Of several whose maintenance goes well, only the number matters.
+fn absences(
+    now: Instant,
+    fleet: &Fleet,
+    evidence: &Evidence,
+    group: &GroupName,
+    out: impl Iterator<Item = NodeId>,
+) -> String {
+    let goes_well = |node: &NodeId| {
+        let work = fleet.permit_of(*node).and_then(Permit::maintenance);
+        work.is_some_and(|work| !matches!(work.state, WorkState::Failed { .. }))
+    };
+    let (mut counted, mut named): (Vec<_>, Vec<_>) = out.partition(goes_well);
+    if counted.len() == 1 {
+        named.append(&mut counted);
+    }
+    let count = (!counted.is_empty())
+        .then(|| format!("{} are in maintenance: baton status", counted.len()));
+    Vec::from_iter(
+        named.into_iter().map(|node| absence(now, fleet, evidence, group, node)).chain(count),
+    )
+    .join("; ")
 }
 
 /// Describes why `node` is out of service in a group.

@@ -15,6 +15,7 @@ mod jobs;
 pub mod judge;
 pub mod left_open;
 pub mod maintenance;
+pub mod once;
 pub mod outage;
 mod presence;
 mod real_site;
@@ -204,6 +205,9 @@ impl Coordinator {
             }
             Input::WallClock(wall) => {
                 self.check_services((now, wall), fleet);
+                self.outputs.extend(
+                    once::decisions(now, fleet, &self.evidence).into_iter().map(Output::Propose),
+                );
                 let commands = self.jobs.look((now, wall), fleet, &self.evidence).into_iter();
                 return self.outputs.extend(commands.map(Command::Job).map(Output::Propose));
             }

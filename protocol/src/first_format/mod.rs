@@ -108,6 +108,7 @@ impl From<FirstHeader> for Header {
             files,
             ready_path,
             is_grpc: false,
+            has_once: false,
             closed: Vec::new(),
             intended: Default::default(),
             build: None,
@@ -147,6 +148,7 @@ impl From<FirstManifest> for Unverified {
                     writable: Vec::new(),
                     has_workers_beside_files: false,
                     has_runtime: false,
+                    once: Vec::new(),
                     site: Default::default(),
                     jobs: Vec::new(),
                 }

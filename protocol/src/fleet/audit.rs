@@ -157,7 +157,10 @@ pub(super) fn describe(
                 format!("define group {}{on}{}", order.group, domains.unwrap_or_default()),
             )
         }
-        Command::Settings(SettingsCommand::Replace(_)) => return None,
+        Command::Settings(SettingsCommand::Replace(_) | SettingsCommand::Seat(_)) => return None,
+        Command::Settings(SettingsCommand::Suspend(order)) => {
+            (Some(&order.person), order.in_words())
+        }
         Command::Settings(SettingsCommand::Change(change)) => {
             (Some(&change.person), change.in_words())
         }

@@ -86,7 +86,11 @@ impl Command {
             | Self::CatchUp(_)
             | Self::SetPresence(_)
             | Self::Depart(Departure::Complete(_))
+            | Self::Settings(SettingsCommand::Seat(_))
             | Self::Job(_) => Authority::Voter,
+            Self::Settings(SettingsCommand::Suspend(order)) => {
+                Authority::Operator(Some(&order.group))
+            }
             Self::Settings(SettingsCommand::Change(change)) => Authority::Releaser(&change.group),
             Self::Settings(SettingsCommand::Replace(order)) => Authority::Editor(order),
             Self::Settings(SettingsCommand::Lines(_)) => Authority::AllRights,

@@ -76,7 +76,7 @@ pub enum Urgency {
 /// Command about the balancers of groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BalancerCommand {
-    /// A person states that the balancer beside a silent node sends no requests.
+    /// A person states that a silent node is off: its balancer sends no requests, and it runs no worker with `once`.
     Off {
         /// Node beside the balancer.
         node: NodeId,
@@ -183,13 +183,17 @@ impl Fleet {
     fn turn_off(&mut self, node: NodeId) -> Result<Vec<Event>, Refusal> {
         let mut events = Vec::new();
         for (name, group) in &mut self.groups {
+            if group.settings.seat.take_if(|seat| seat.node == node).is_some() {
+                events.push(Event::GroupChanged(name.clone()));
+            }
             if group.behind().is_none() && group.watchers.remove(&node) {
                 group.balancers.off.insert(node);
                 group.generation = group.generation.next();
                 events.push(Event::GroupChanged(name.clone()));
             }
         }
-        match self.groups.values().any(|it| it.balancers.off.contains(&node)) {
+        match !events.is_empty() || self.groups.values().any(|it| it.balancers.off.contains(&node))
+        {
             true => Ok(events),
             false => {
                 Err(Refusal::Order(format!("{} is no balancer of any group", self.called(node))))

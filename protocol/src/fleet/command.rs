@@ -355,6 +355,9 @@ impl Command {
             Self::Settings(SettingsCommand::Define(order)) => (Some(&order.person), None),
             Self::Settings(SettingsCommand::Change(change)) => (Some(&change.person), None),
             Self::Settings(SettingsCommand::Replace(order)) => (Some(&order.person), None),
+            Self::Settings(SettingsCommand::Suspend(order)) => {
+                (Some(&order.person), order.reason.as_ref())
+            }
             Self::Settings(SettingsCommand::Lines(order)) => (Some(&order.person), None),
             Self::Settings(SettingsCommand::Parity(report)) => (Some(&report.person), None),
             Self::RaiseLevel(rise) => (rise.person.as_ref(), None),

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::group::Group;
+use crate::fleet::suspension::{Suspension, SuspensionKind};
 use crate::id::ReleaseId;
 use crate::limits::NAME_BYTES_MAX;
 use crate::time::UnixTime;
@@ -211,6 +212,14 @@ impl Group {
     /// Names the freeze window that the group is in, with its time zone.
     pub fn freeze_at(&self, now: UnixTime) -> Option<String> {
         let zone = &self.policy.time_zone;
+        if let Some(Suspension { since, person, reason, .. }) =
+            self.settings.suspensions.get(&SuspensionKind::Freeze)
+        {
+            return Some(format!(
+                "from {} until `baton group freeze --end` ({person}: {reason})",
+                zone.describe(*since)
+            ));
+        }
         let local = zone.local(now)?;
         let window = self.policy.freeze.iter().find(|window| window.contains(local))?;
         Some(format!("{window} ({})", zone.name))

@@ -182,6 +182,7 @@ impl Mesh {
             files: 0,
             ready_path: None,
             is_grpc: false,
+            has_once: false,
             closed: Vec::new(),
             intended: Default::default(),
             build: None,

@@ -11,6 +11,7 @@ use crate::agent::service::ServiceEvent;
 use crate::agent::task::TaskAction;
 use crate::agent::visit::Site;
 use crate::agent::visit::real_site::{SiteOrder, SiteVisit};
+use crate::agent::worker_orders::WorkerOrder;
 use crate::artifact::header::SignedHeader;
 use crate::disk::{Batch, Token};
 use crate::fleet::balancers::CertificateReport;
@@ -23,6 +24,7 @@ use crate::fleet::settings::lines::LinesOrder;
 use crate::fleet::settings::newcomers::ParityReport;
 use crate::fleet::settings::revision::Change;
 use crate::fleet::signed_command::OutsideOrder;
+use crate::fleet::suspension::Closure;
 use crate::fleet::task::TaskOutcome;
 use crate::fleet::way_back::RollbackLimits;
 use crate::id::{
@@ -71,6 +73,10 @@ pub enum Input {
     Leftovers(Vec<Leftover>),
     /// The runtime has done what it can about the service of a removed group.
     Cleared(GroupName, Remains),
+    /// No worker runs any more that this order forbids.
+    WorkersLimited(GroupName, WorkerOrder),
+    /// State of the sites that the balancer beside this node has for a group in maintenance.
+    Closure(GroupName, Option<Closure>),
     /// The balancer beside this node was read, for a group that this node watches.
     Balancer(GroupName, BalancerStatus),
     /// All remarks on the configuration of that balancer.
@@ -126,6 +132,8 @@ pub enum Output {
     Job(JobAction),
     /// Stop the service of a removed group for good. Answered by `Cleared`.
     Clear(GroupName),
+    /// Limits for the workers of a group. Answered by `WorkersLimited`, unless another order comes first.
+    LimitWorkers(GroupName, WorkerOrder),
     /// Settings with which the processes of a group start from now on. Not answered.
     Settings(GroupName, Offer),
     /// Measure a gate. Answered by `Measured`.

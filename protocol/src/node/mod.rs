@@ -281,6 +281,12 @@ impl Node {
             Input::Remarks(group, remarks) => {
                 self.agent.handle(now, agent::Input::Remarks(group, remarks));
             }
+            Input::WorkersLimited(group, order) => {
+                self.agent.handle(now, agent::Input::WorkersLimited(group, order))
+            }
+            Input::Closure(group, closure) => {
+                self.agent.handle(now, agent::Input::Closure(group, closure))
+            }
             Input::OldSites(groups) => self.agent.handle(now, agent::Input::OldSites(groups)),
             Input::Site(group, site) => self.agent.handle(now, agent::Input::Site(group, site)),
             Input::SiteVisited(group, visit) => {

@@ -111,7 +111,9 @@ impl Node {
                 Command::Settings(SettingsCommand::Define(DefinitionOrder { group, added, person }))
             }
             Operation::BalancerOff { node, person } => {
-                Command::Balancers(BalancerCommand::Off { node: self.named(&node)?, person })
+                let removed = self.fleet().removed_with_seat(node.as_str());
+                let node = removed.map_or_else(|| self.named(&node), Ok)?;
+                Command::Balancers(BalancerCommand::Off { node, person })
             }
             Operation::ForgetBalancers { group, person } => {
                 Command::Balancers(BalancerCommand::Forget { group, person })

@@ -105,6 +105,18 @@ impl Node {
             coordinator.unseat(now, self.replica.fleet(), node)?;
             return Err("the other voters are taking over from it".to_owned());
         }
+        if let Command::Balancers(crate::fleet::balancers::BalancerCommand::Off { node, .. }) =
+            command
+            && self
+                .replica
+                .fleet()
+                .groups()
+                .values()
+                .any(|group| group.settings.seat.is_some_and(|seat| seat.node == *node))
+            && coordinator.evidence().fresh(now, self.replica.fleet(), *node).is_some()
+        {
+            return Err("that server answers, and runs workers with once".to_owned());
+        }
         if let Command::Begin { permit, .. } = command
             && !mutant::active(Mutant::BeginWithoutEvidence)
             && !coordinator.may_begin(now, self.replica.fleet(), by, *permit)

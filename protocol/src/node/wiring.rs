@@ -218,6 +218,9 @@ impl Node {
                 }
                 agent::Output::Task(action) => self.outputs.push_back(Output::Task(action)),
                 agent::Output::Job(action) => self.outputs.push_back(Output::Job(action)),
+                agent::Output::LimitWorkers(group, order) => {
+                    self.outputs.push_back(Output::LimitWorkers(group, order))
+                }
                 agent::Output::Clear(group) => self.outputs.push_back(Output::Clear(group)),
                 agent::Output::VisitSite(group, order) => {
                     self.outputs.push_back(Output::VisitSite(group, order))

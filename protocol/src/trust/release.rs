@@ -186,6 +186,7 @@ mod tests {
             files: 12,
             ready_path: None,
             is_grpc: false,
+            has_once: false,
             closed: Vec::new(),
             intended: Default::default(),
             build: None,

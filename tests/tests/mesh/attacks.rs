@@ -63,6 +63,7 @@ fn header(version: &str, sequence: u64) -> Header {
         files: 1,
         ready_path: None,
         is_grpc: false,
+        has_once: false,
         closed: Vec::new(),
         intended: Default::default(),
         build: None,

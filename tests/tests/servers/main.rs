@@ -11,6 +11,7 @@ mod churn;
 mod cloud;
 mod containers;
 mod contract;
+mod conversion;
 mod deployments;
 mod documents;
 mod domains;
@@ -35,5 +36,6 @@ mod spreading;
 mod stories;
 mod strategy_guides;
 mod systems;
+mod workers;
 
 const TROUBLESHOOTING: &str = include_str!("../../../docs/reference/troubleshooting.md");

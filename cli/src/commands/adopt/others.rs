@@ -67,8 +67,8 @@ impl Others {
         let (name, show, apply) = match balancer.run(HAS_ONLY_NGINX, Input::Nothing)?.succeeded {
             true => (
                 "nginx",
-                format!("baton lb nginx -g {group}"),
-                format!("baton lb nginx -g {group} --apply"),
+                format!("baton lb nginx -g {group} --sites"),
+                format!("baton lb nginx -g {group} --sites --apply"),
             ),
             false => {
                 let command =

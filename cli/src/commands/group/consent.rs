@@ -40,6 +40,7 @@ impl Proposal {
                 .difference(&before.servers)
                 .map(|name| Removal::Server(name.clone()).to_string()),
         );
+        lines.extend(preview.data.iter().map(|(server, places)| format!("users lose what only {server} has in {}. It stays on that disk, and baton copies none of it", places.join(", "))));
         if !preview.restarts.is_empty() {
             lines.push(format!("the service restarts in turn on {}", listed(&preview.restarts)));
         } else if !preview.creates && !after.balancers.is_subset(&before.balancers) {
@@ -79,6 +80,12 @@ impl Change {
             preview.removals.iter().any(is_unnamed)
         };
         if !asks {
+            if proposal.before.kind != proposal.after.kind {
+                preview
+                    .removals
+                    .iter()
+                    .for_each(|removal| tell_line(&format!("warning: {removal}")));
+            }
             self.approval.seen_generation = self.is_file().then_some(proposal.generation);
             return Ok(given.agreement(lines));
         }

@@ -7,6 +7,7 @@ mod apply;
 mod builder;
 mod change;
 mod consent;
+mod convert;
 mod create;
 mod options;
 mod order;
@@ -14,9 +15,11 @@ mod remove;
 mod servers;
 mod set;
 mod show;
+mod suspend;
 mod turns;
 
 use baton_api::exit::{Exit, Outcome};
+use baton_protocol::fleet::suspension::SuspensionKind;
 use baton_protocol::id::GroupName;
 
 use crate::options::shared::Shared;
@@ -36,6 +39,17 @@ pub enum Command {
         /// Group to show [default: the only group of the mesh].
         group: Option<GroupName>,
     },
+    /// Show users a page with 503, and stop the workers and jobs of a group, as for moving its database.
+    ///
+    /// The command waits until all servers have followed, and ends with exit code 4 if a user or a worker may still get through. baton deploy and baton run go on working.
+    ///
+    /// Example:  baton group maintenance web --reason "the database moves"
+    Maintenance(suspend::Arguments),
+    /// Let a group take no new release from now on. Rollbacks and restarts go on working.
+    ///
+    /// Example:  baton group freeze web --reason "sale until Monday"
+    Freeze(suspend::Arguments),
+    Convert(convert::Arguments),
     Remove(remove::Arguments),
 }
 
@@ -46,6 +60,11 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         Command::Apply(arguments) => apply::run(shared, arguments).await,
         Command::Show { group } => show::run(shared, group).await,
         Command::Remove(arguments) => remove::run(shared, arguments).await,
+        Command::Maintenance(arguments) => {
+            suspend::run(shared, SuspensionKind::Maintenance, arguments).await
+        }
+        Command::Freeze(arguments) => suspend::run(shared, SuspensionKind::Freeze, arguments).await,
+        Command::Convert(arguments) => convert::run(shared, arguments).await,
         Command::List => {
             output::show(shared.output, &shared.client().groups().await?, |groups| {
                 groups_table(groups)

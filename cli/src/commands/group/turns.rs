@@ -19,11 +19,15 @@ use super::change::Proposal;
 use super::consent::listed;
 use super::remove::wait_for_servers;
 use crate::options::shared::Shared;
+use crate::provision::preparation::RELOAD_PAUSE;
 use crate::provision::settings::{LOOK_EVERY, view_of};
 use crate::terminal::output::tell_line;
 
 /// Time for the daemons to take a port for an idle slot, and for the balancers to follow.
 const ADJUSTED_WITHIN: Duration = Duration::from_secs(60);
+
+/// Time for a daemon to start anew, and for an election.
+const RELOADED_WITHIN: Duration = Duration::from_secs(15);
 
 /// Longest wait for a restart, as with `baton restart`.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -78,6 +82,9 @@ pub async fn take(
         .await?;
     }
     let running = wait_for_servers(&shared.client(), group).await?;
+    if !first.leaves.is_empty() {
+        await_reloads(shared, &first.leaves).await;
+    }
     lines.extend(first.leaves.iter().map(|server| match running.contains(server.as_str()) {
         true => format!(
             "{server} has left {group}, and stops the service as soon as it can: baton status"
@@ -91,6 +98,25 @@ pub async fn take(
         (!moved.is_empty()).then(|| format!("{group} has port {ports} on {}", listed(&moved))),
     );
     Ok(lines)
+}
+
+/// Waits for the daemons that start anew without the group. Until then, `baton status` would miss them.
+async fn await_reloads(shared: &Shared, servers: &BTreeSet<NodeName>) {
+    sleep(RELOAD_PAUSE).await;
+    let (began, is_missed) = (Instant::now(), |silent: Vec<String>| {
+        servers.iter().any(|server| silent.contains(&server.to_string()))
+    });
+    while began.elapsed() < RELOADED_WITHIN
+        && shared
+            .client()
+            .status()
+            .await
+            .ok()
+            .and_then(|status| status.silent)
+            .is_none_or(is_missed)
+    {
+        sleep(LOOK_EVERY).await;
+    }
 }
 
 fn unfinished(group: &GroupName, why: &str) -> Failed {

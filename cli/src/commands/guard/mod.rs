@@ -1,5 +1,7 @@
 //! `baton guard`: runs a command, or a reboot, while this server is out of service.
 
+mod all;
+mod progress;
 mod reboot;
 
 use std::ffi::OsString;
@@ -17,11 +19,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use crate::maintenance::Work;
-use crate::maintenance::permit::{finish, report_surely, take_permit};
+use crate::maintenance::permit::{finish, report_surely, resume_or_take_permit, take_permit};
 use crate::options::shared::Shared;
 use crate::options::value::parse_duration;
 use crate::terminal::output::tell_line;
 use crate::terminal::signals::Signals;
+
+/// Only words of `--if-required` on a server that stays as it is.
+const NOT_REQUIRED: &str = "no update needs a reboot";
 
 /// Maximum bytes of the command in every status.
 const WORK_BYTES_MAX: usize = 200;
@@ -36,12 +41,20 @@ const WORK_BYTES_MAX: usize = 200;
 ///
 ///   baton guard --reboot
 ///
+///   baton guard --all -g web --reboot
+///
 /// If the command fails or is interrupted, the server stays out of service until `baton return`. Exit code: that of the
 /// command if it failed (128 and the signal's number if a signal ended it), 0 if the server is back, 4 if its services do
 /// not get ready, and 7 if the wait for the permit ended. With `--reboot`, it is 0 once the reboot is ordered.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Refuse to run the command if this server is not in this group.
+    /// On a laptop: do it on each server of the group in turn, by your ssh and sudo. It stops at the first failure, and a repeat goes on from there.
+    #[arg(long)]
+    pub all: bool,
+    /// Go on under the permit of the same command, if that has failed. A laptop passes this with `--all`.
+    #[arg(long, hide = true)]
+    resume: bool,
+    /// Refuse to run the command if this server is not in this group. With --all, the group whose servers are meant.
     #[arg(short, long)]
     group: Option<GroupName>,
     /// How long to wait for the permit. After this time, the request is withdrawn.
@@ -74,8 +87,11 @@ impl Arguments {
 /// # Errors
 /// Nothing was done, or the server is not back.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Failed> {
+    if arguments.all {
+        return all::run(shared, &arguments).await.map(Into::into);
+    }
     if arguments.if_required && !reboot::is_required().await? {
-        tell_line("no update needs a reboot");
+        tell_line(NOT_REQUIRED);
         return Ok(Exit::Done.into());
     }
     let server = this_server(shared, arguments.group.as_ref()).await?;
@@ -87,8 +103,11 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
     changes::describe_hidden(&shared.data_dir, arguments.group.as_ref())
         .iter()
         .for_each(|warning| tell_line(warning));
-    let id =
-        take_permit(shared, &mut signals, &server, arguments.work(), arguments.timeout).await?;
+    let (work, timeout) = (arguments.work(), arguments.timeout);
+    let id = match arguments.resume {
+        true => resume_or_take_permit(shared, &mut signals, &server, work, timeout).await?,
+        false => take_permit(shared, &mut signals, &server, work, timeout).await?,
+    };
     if arguments.reboot {
         return reboot::run(shared, id, &server).await;
     }

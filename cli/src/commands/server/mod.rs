@@ -10,6 +10,7 @@ use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::{ByPerson, QuarantineRequest, RightsRequest};
 use baton_api::view::NodeView;
+use baton_protocol::coordinator::once::Placement;
 use baton_protocol::id::{GroupName, NodeName};
 use baton_protocol::trust::certificate::ServerRights;
 use baton_provision::admission::token;
@@ -52,13 +53,13 @@ pub enum Command {
         keep_token: bool,
     },
     Replace(replace::Arguments),
-    /// State that the balancer on a silent server is off, so that rollouts go on without it until that server is back.
+    /// State that a silent server is off. Rollouts then go on without its balancer, and its workers with once move to another server.
     ///
-    /// If its nginx or HAProxy does get requests, some of them fail during each rollout.
+    /// If the machine does run, such a worker runs twice, and some requests to its nginx or HAProxy fail during each rollout.
     ///
     /// Example:  baton server off lb2
     Off {
-        /// Server of the balancer.
+        /// Server that is off.
         #[arg(value_name = "SERVER")]
         node: NodeName,
     },
@@ -144,18 +145,31 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         Some(Command::Replace(arguments)) => return replace::run(shared, arguments).await,
         Some(Command::Off { node }) => {
             let status = client.status().await?;
+            let mut seats = status.groups.iter().filter_map(|group| group.once.as_ref());
+            let has_seat = seats.any(|once| {
+                once.placement == Placement::Stranded
+                    && once.server.as_deref() == Some(node.as_str())
+            });
+            let balances =
+                status.groups.iter().any(|group| group.watchers.contains(&node.to_string()));
             // Its node would take the word back within a second.
-            if status.silent.is_some_and(|it| !it.contains(&node.to_string()))
+            if !has_seat
+                && status.silent.is_some_and(|it| !it.contains(&node.to_string()))
                 && client.nodes().await?.iter().any(|it| it.name == node.as_str())
             {
                 return Err(Failed::refused(format!(
-                    "{node} answers, so baton sees its balancer. If that does not work: baton doctor"
+                    "{node} answers, so baton sees its balancer and its workers. If they do not work: baton doctor"
                 )));
             }
             client.balancer_off(&node, &ByPerson { person: person() }).await?;
             let words = format!(
                 "rollouts go on without the balancer on {node}, until {node} is back. For a new machine: baton server replace USER@{node}"
             );
+            let moved = has_seat
+                .then(|| format!("the workers with once move from {node} to another server"));
+            let words =
+                Vec::from_iter(moved.into_iter().chain((balances || !has_seat).then_some(words)))
+                    .join("\n");
             done(shared.output, json!({"node": node, "off": true}), &words);
         }
         Some(Command::Allow { node, groups, balancers }) => {

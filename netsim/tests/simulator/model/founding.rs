@@ -98,6 +98,7 @@ pub(crate) fn founded() -> (Fleet, Setting) {
             files: 0,
             ready_path: None,
             is_grpc: false,
+            has_once: false,
             closed: Vec::new(),
             intended: Default::default(),
             build: None,

@@ -11,6 +11,7 @@ use baton_protocol::fleet::group::{Group, Standing};
 use baton_protocol::fleet::health::AlarmKind;
 use baton_protocol::fleet::policy::{OnFailure, Policy, Strategy};
 use baton_protocol::fleet::settings::newcomers::Lack;
+use baton_protocol::fleet::suspension::SuspensionKind;
 use baton_protocol::id::{GateName, GroupName, NodeId};
 use baton_protocol::node::Node;
 use baton_protocol::time::{Instant, UnixTime};
@@ -22,6 +23,7 @@ use super::job::jobs_of;
 use super::obstacle::{Obstacle, obstacles};
 use super::overview::{ServiceState, service_state};
 use super::rollout::{RolloutState, RolloutView, phase_and_reason, rollout_summary};
+use super::suspension::{self, Lag, OnceView, SuspensionView};
 use super::traffic::{self, VersionTraffic};
 use crate::settings::SettingsView;
 use crate::wall_clock::since_1970;
@@ -148,6 +150,15 @@ pub struct GroupView {
     /// Open permits whose holders were removed from the mesh, each with that server.
     #[serde(default)]
     pub orphaned_permits: BTreeMap<String, String>,
+    /// Maintenance and freeze of the whole group, while they last.
+    #[serde(default)]
+    pub suspensions: BTreeMap<SuspensionKind, SuspensionView>,
+    /// Servers that have not followed the beginning or the end of that maintenance.
+    #[serde(default)]
+    pub lags: BTreeMap<Lag, Vec<String>>,
+    /// Place of the workers with `once`, if the release has any.
+    #[serde(default)]
+    pub once: Option<OnceView>,
 }
 
 /// Rules for rollouts on a group, beside its cap. `baton group set` changes them.
@@ -320,6 +331,12 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
         let unadmitted = group.members.keys().filter(|node| fleet.is_shut_out(group_name, **node));
         GroupView {
             states: states.collect(),
+            suspensions: suspension::suspensions(group),
+            lags: evidence
+                .map(|evidence| suspension::lags(now, fleet, evidence, (group_name, group)))
+                .unwrap_or_default(),
+            once: evidence
+                .and_then(|evidence| suspension::once(now, fleet, evidence, (group_name, group))),
             obstacles: obstacles(this, now, (group_name, group)),
             settings: SettingsView::of(fleet, group),
             overrides: overrides.collect(),

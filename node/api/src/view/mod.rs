@@ -26,6 +26,7 @@ mod roles;
 mod rollout;
 mod site;
 mod spread;
+mod suspension;
 mod traffic;
 mod words;
 
@@ -33,5 +34,5 @@ pub use {
     action::*, audit::*, balanced::*, balancer::*, credential::*, data::*, deployers::*, front::*,
     group::*, history::*, job::*, join_token::*, level::*, maintenance::*, mesh::*, notice::*,
     obstacle::*, overview::*, permit::*, plan::*, release::*, roles::*, rollout::*, site::*,
-    spread::*, traffic::*, words::*,
+    spread::*, suspension::*, traffic::*, words::*,
 };

@@ -59,6 +59,9 @@ impl Status {
         let rollouts = || self.groups.iter().flat_map(|it| &it.last_rollout);
         let troubles = || self.groups.iter().filter_map(|it| it.trouble);
         match self.notices_of(Level::Problem).count() {
+            0 if self.groups.iter().any(|group| group.maintenance().is_some()) => {
+                "A group is in maintenance".to_owned()
+            }
             0 if rollouts().any(|it| it.goes_back) => "A rollback is under way".to_owned(),
             0 if rollouts().any(|it| it.awaits_approval) => {
                 "A rollout awaits your approval".to_owned()
@@ -91,7 +94,10 @@ impl Status {
     /// Names the further groups for which no answer of the real site speaks.
     fn unvisited(&self) -> Option<String> {
         let groups = self.groups.iter().filter(|group| {
-            group.version.is_some() && group.counted > 0 && group.blind_spot.is_none()
+            group.version.is_some()
+                && group.counted > 0
+                && group.blind_spot.is_none()
+                && group.maintenance().is_none()
         });
         let groups = Vec::from_iter(groups.filter_map(|group| match self.sites.get(&group.name) {
             Some(site) if site.has_answer() => None,

@@ -50,7 +50,7 @@ pub struct ServerView {
 pub struct ServiceView {
     /// Group of the service.
     pub group: String,
-    /// Version on which the service last proved ready.
+    /// Version that the service's users get.
     pub version: Option<String>,
     /// State of the service.
     pub state: ServiceState,
@@ -181,7 +181,11 @@ fn service(
     };
     Some(ServiceView {
         group: name.to_string(),
-        version: member.running.map(|release| fleet.version_of(release)),
+        version: super::rollout::served_version(
+            fleet,
+            member,
+            evidence.and_then(|evidence| evidence.service(now, fleet, name, node)),
+        ),
         state,
         detail: detail.and_then(|text| text.lines().next().map(str::to_owned)),
         fetched_percent: evidence.and_then(|it| it.fresh(now, fleet, node)).and_then(fetched),

@@ -6,7 +6,7 @@ use baton_protocol::agent::gates::{GateReading, GateResult};
 use baton_protocol::agent::report::{Condition, ServiceReport};
 use baton_protocol::baton_toml::task::TaskTime;
 use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::{Group, Ports, Standing};
+use baton_protocol::fleet::group::{Group, GroupMember, Ports, Standing};
 use baton_protocol::fleet::rollout::{HoldReason, Rollout, RolloutPhase};
 use baton_protocol::fleet::switch::SwitchStep;
 use baton_protocol::fleet::task::{Task, TaskOutcome};
@@ -103,6 +103,9 @@ pub struct RolloutView {
     pub total: usize,
     /// Members that have reached the rollout's target.
     pub arrived: usize,
+    /// Number of members whose green instance is ready, while a blue-green rollout prepares.
+    #[serde(default)]
+    pub prepared: usize,
     /// Members that may be down at once.
     pub limit: Option<u32>,
     /// Number of open permits of the rollout.
@@ -349,6 +352,24 @@ fn instances(fleet: &Fleet, ports: Ports, service: &ServiceReport) -> Vec<Instan
     active.into_iter().chain(spare).collect()
 }
 
+/// Returns the version that a member's users get. The log has a new one only once it is proven.
+pub(super) fn served_version(
+    fleet: &Fleet,
+    member: &GroupMember,
+    service: Option<&ServiceReport>,
+) -> Option<String> {
+    let proven = member.running?;
+    let serves = |service: &&ServiceReport| {
+        matches!(service.condition, Condition::Available | Condition::Settling)
+            || service.spare.as_ref().is_some_and(|spare| spare.release == proven)
+    };
+    Some(
+        fleet.version_of(
+            service.filter(serves).and_then(|service| service.release).unwrap_or(proven),
+        ),
+    )
+}
+
 /// Returns the phase as the API names it, and its reason.
 pub(super) fn phase_and_reason(phase: &RolloutPhase) -> (RolloutState, Option<String>) {
     match phase {
@@ -444,7 +465,7 @@ pub fn rollout(
         RolloutNode {
             name: fleet.called(*node),
             standing: member.standing,
-            version: member.running.map(|release| fleet.version_of(release)),
+            version: served_version(fleet, member, service),
             condition: match (evidence, service) {
                 (None, _) => None,
                 _ if fleet.is_in_maintenance(*node) => fleet.describe_maintenance(*node),
@@ -555,6 +576,11 @@ pub fn rollout_summary(
         switch: rollout.switch,
         total,
         arrived: total.saturating_sub(behind),
+        prepared: group
+            .members
+            .values()
+            .filter(|member| member.prepared && is_last && rollout.prepares())
+            .count(),
         limit: fleet.allowance(group, true).ok().map(|it| it.limit()),
         permits: holders.len(),
         tasks: rollout.tasks.iter().map(|task| task_view(fleet, rollout, task)).collect(),

@@ -10,7 +10,7 @@ use jiff::tz::TimeZone;
 use super::{PlannedStage, RolloutState, RolloutView};
 
 /// Compares names of servers as people do: web2 comes before web10.
-pub(super) fn by_name(one: &str, other: &str) -> Ordering {
+pub fn by_name(one: &str, other: &str) -> Ordering {
     fn key(name: &str) -> (&str, usize, &str) {
         (name.trim_end_matches(|it: char| it.is_ascii_digit()), name.len(), name)
     }
@@ -60,6 +60,11 @@ impl RolloutView {
         self.settings.as_deref().filter(|_| self.restart)
     }
 
+    /// Whether a blue-green rollout is before its switch.
+    pub fn prepares(&self) -> bool {
+        self.switch == Some(SwitchStep::Preparing) && !self.back
+    }
+
     /// Says how many servers have arrived.
     pub fn arrivals(&self) -> String {
         let Self { arrived, total, .. } = self;
@@ -67,6 +72,7 @@ impl RolloutView {
             Some(_) if self.restart => format!("{arrived} of {total} have the earlier settings"),
             Some(previous) => format!("{arrived} of {total} on {previous} again"),
             None if *total == 0 => "first installation".to_owned(),
+            None if self.prepares() => format!("{} of {total} have green ready", self.prepared),
             None => format!("{arrived} of {total} done"),
         }
     }

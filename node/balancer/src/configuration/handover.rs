@@ -42,6 +42,7 @@ pub(super) async fn hand_over(
         ports,
         list,
         untried: None,
+        maintenance: None,
         untried_ports: Default::default(),
         problems: Vec::new(),
     };

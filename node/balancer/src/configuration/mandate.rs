@@ -34,6 +34,9 @@ pub struct Mandate {
     /// Whether the group has other balancers, too.
     #[serde(default)]
     pub is_shared: bool,
+    /// Maintenance of the group, as the log had it last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<baton_protocol::id::LogIndex>,
     /// Site that baton writes for the group, if a person has given it domains.
     #[serde(default)]
     pub site: Option<Site>,

@@ -38,6 +38,8 @@ pub struct Request {
     pub upstream: Option<String>,
     /// Whether the users of a canary get no cookie.
     pub no_cookie: bool,
+    /// Whether a person's sites get the includes that they lack.
+    pub edits_sites: bool,
 }
 
 /// Change that has not been made yet.
@@ -183,6 +185,7 @@ impl Change {
         let earlier = Mandate::load(&caller.data_dir, group).ok().flatten();
         let is_shared =
             earlier.as_ref().is_some_and(|it| it.is_shared) || (view.watched && !view.read_here);
+        let maintenance = earlier.as_ref().and_then(|mandate| mandate.maintenance);
         let site = earlier.as_ref().and_then(|it| it.site.clone());
         let site = match grant {
             Some(grant) => {
@@ -210,12 +213,13 @@ impl Change {
             (backend, file) = (upstream.word(1).to_owned(), upstream.file.to_owned());
             layout.method = layout::method(upstream).map(|it| it.word(0).to_owned());
         }
-        let Takeover { files: theirs, server_options, shares, warnings } = takeover;
+        let Takeover { files: mut theirs, server_options, shares, warnings } = takeover;
         let own = Files {
             group,
             upstream: &backend,
             server_options: &server_options,
             shares: &shares,
+            is_closed: maintenance.is_some(),
             has_cookie: !request.no_cookie && program.can_set_cookies(),
             layout: &layout,
             servers: &lanes.for_disk(&on_disk),
@@ -224,6 +228,21 @@ impl Change {
             own: &OwnLines::read(&own_lines(group)),
             sources: &Sources::new(),
         };
+        if request.edits_sites {
+            let next = overlaid(texts.clone(), [own.all(), theirs.clone()].concat());
+            let (config, default_log) = (&syntax::read(&next), program.default_log());
+            let (layout, has_cookie) = (&Layout::of(config, &places, default_log), own.has_cookie);
+            let review = Review {
+                config,
+                places: &places,
+                layout,
+                list: &list,
+                lookup: &among,
+                default_log,
+                has_cookie,
+            };
+            theirs = overlaid(theirs, super::includes::edited(&next, &review.missing_includes()));
+        }
         let mut files = Vec::new();
         for (path, new) in own.all().into_iter().chain(theirs.iter().cloned()) {
             let old = text_of(&path)?;
@@ -246,11 +265,23 @@ impl Change {
             ports,
             list,
             untried: None,
+            maintenance,
             untried_ports: Default::default(),
             problems: Vec::new(),
         };
         Ok(Self { program, texts, view, mandate, files, steps, warnings })
     }
+}
+
+/// Returns the files after these changes.
+fn overlaid(mut texts: Texts, changes: Texts) -> Texts {
+    for (file, text) in changes {
+        match texts.iter_mut().find(|(known, _)| *known == file) {
+            Some((_, old)) => *old = text,
+            None => texts.push((file, text)),
+        }
+    }
+    texts
 }
 
 /// Gives each server the address at which this machine reaches it. The one in a person's upstream stays if it works.

@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use baton_host::nginx::PAGE_FILES;
+use baton_host::nginx::maintenance;
 use baton_host::nginx::own_lines::{BODY_LIMIT, OwnLines, Place, Setting};
 use baton_protocol::id::{GroupName, ReleaseId};
 
@@ -80,6 +81,7 @@ pub(super) struct Contract<'a> {
     site: &'a Site,
     own: &'a OwnLines,
     sources: &'a Sources,
+    is_closed: bool,
 }
 
 impl<'a> Contract<'a> {
@@ -90,7 +92,12 @@ impl<'a> Contract<'a> {
         own: &'a OwnLines,
         sources: &'a Sources,
     ) -> Self {
-        Self { group, prefix: prefix(group), upstream, site, own, sources }
+        Self { group, prefix: prefix(group), upstream, site, own, sources, is_closed: false }
+    }
+
+    /// Returns the facts for a group that may be in maintenance.
+    pub(super) fn closed(self, is_closed: bool) -> Self {
+        Self { is_closed, ..self }
     }
 
     /// Returns the limits for the head of a request in a block `server` that has none of the person's lines.
@@ -189,6 +196,9 @@ impl<'a> Contract<'a> {
         let others =
             [("Host", host.as_str()), ("Upgrade", "$http_upgrade"), ("Connection", &upgrade)];
         let mut text = format!("proxy_pass http://{};\n", self.upstream);
+        text.extend(
+            self.is_closed.then(|| maintenance::error_page(self.own) + maintenance::REFUSAL),
+        );
         for (name, value) in others.into_iter().chain(of_client.clone()) {
             if !self.own.has_header(Place::Location, "proxy_set_header", name) {
                 let _ = writeln!(text, "proxy_set_header {name} {value};");
@@ -242,7 +252,11 @@ impl<'a> Contract<'a> {
             "\n                proxy_buffering off;"
         };
         let head = String::from_iter(
-            self.own.request_head().into_iter().map(|line| format!("{line}\n    ")),
+            self.own
+                .request_head()
+                .into_iter()
+                .map(|line| format!("{line}\n    "))
+                .chain(self.is_closed.then(|| maintenance::location() + "    ")),
         );
         format!(
             "{head}include {own}/*.conf;

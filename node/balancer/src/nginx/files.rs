@@ -66,6 +66,8 @@ pub(super) struct Places {
     pub(super) count: PathBuf,
     /// File with the cookie for canaries alone.
     pub(super) cookie: PathBuf,
+    /// File that closes a location during a maintenance, and is empty otherwise.
+    pub(super) maintenance: PathBuf,
     /// File with the locations for the challenges of an authority.
     pub(super) challenge: PathBuf,
     /// Log with the server and the status of each request.
@@ -81,9 +83,29 @@ impl Places {
             proxy: format!("/etc/nginx/baton/{group}.proxy").into(),
             count: format!("/etc/nginx/baton/{group}.count").into(),
             cookie: format!("/etc/nginx/baton/{group}.cookie").into(),
+            maintenance: format!("/etc/nginx/baton/{group}.maintenance").into(),
             challenge: format!("/etc/nginx/baton/{group}.challenge").into(),
             log: format!("/var/log/nginx/baton-{group}.log").into(),
         }
+    }
+
+    /// Returns whether a maintenance closes a block. No location inherits a `return` from another one.
+    pub(super) fn closes(&self, block: &super::blocks::Block<'_>) -> bool {
+        let location = block.location();
+        let includes =
+            [&self.location, &self.proxy, &self.maintenance].map(|file| location.include_of(file));
+        let is_closing =
+            |line: &Directive<'_>| includes.iter().flatten().any(|own| std::ptr::eq(*own, line));
+        // nginx skips a `return` after a `break`.
+        let breaks = |line: &Directive<'_>| {
+            line.word(0) != "location"
+                && [line]
+                    .into_iter()
+                    .chain(line.below())
+                    .any(|inner| inner.words.last() == Some(&"break"))
+        };
+        let first = location.block.iter().find(|line| is_closing(line) || breaks(line));
+        first.is_some_and(is_closing) || block.site().includes(&self.maintenance)
     }
 
     /// Returns whether a block includes a file that leads to the group, and that can have logs and the cookie.
@@ -94,9 +116,9 @@ impl Places {
 
 /// Returns the files of a group, each before those that it needs, and its log.
 pub fn files_of(group: &GroupName) -> (Vec<PathBuf>, PathBuf) {
-    let Places { http, servers, location, proxy, count, cookie, challenge, log } =
+    let Places { http, servers, location, proxy, count, cookie, maintenance, challenge, log } =
         Places::of(group);
-    (vec![http, location, proxy, servers, count, cookie, challenge], log)
+    (vec![http, location, proxy, servers, count, cookie, maintenance, challenge], log)
 }
 
 /// Address of each server, and its weight if it gets users.
@@ -142,6 +164,8 @@ pub(super) struct Files<'a> {
     pub(super) shares: &'a [(NodeName, u32)],
     /// Whether a cookie may keep each user on one version.
     pub(super) has_cookie: bool,
+    /// Whether the group is in maintenance.
+    pub(super) is_closed: bool,
     pub(super) layout: &'a Layout,
     pub(super) servers: &'a Servers,
     pub(super) site: Option<&'a Site>,
@@ -160,6 +184,7 @@ impl Files<'_> {
             (places.http, self.http()),
             (places.count, format!("{HEAD}{}", self.log())),
             (places.cookie, format!("{HEAD}{}", self.cookie())),
+            (places.maintenance, format!("{HEAD}{}", self.refusal())),
             (places.location, self.location() + &self.logs_of_location()),
         ];
         let contract = self.contract();
@@ -184,11 +209,18 @@ impl Files<'_> {
     /// Returns the facts for the texts of a site in its present form.
     fn contract(&self) -> Option<Contract<'_>> {
         let site = self.site.filter(|site| site.edition == Edition::Second)?;
-        Some(Contract::of(self.group, self.upstream, site, self.own, self.sources))
+        Some(
+            Contract::of(self.group, self.upstream, site, self.own, self.sources)
+                .closed(self.is_closed),
+        )
     }
 
     fn proxy(&self) -> Option<String> {
         Some(format!("{HEAD}{}{}", self.contract()?.proxy(), self.cookie()))
+    }
+
+    fn refusal(&self) -> &'static str {
+        if self.is_closed { baton_host::nginx::maintenance::REFUSAL } else { "" }
     }
 
     fn behind(&self) -> Option<&Behind> {
@@ -329,7 +361,7 @@ impl Files<'_> {
         format!(
             "{HEAD}proxy_pass http://{upstream};\nproxy_http_version 1.1;\nproxy_connect_timeout 5s;\n{}{}",
             String::from_iter(HEADERS.iter().map(header).chain(dropped)),
-            self.cookie()
+            self.cookie() + self.refusal()
         )
     }
 

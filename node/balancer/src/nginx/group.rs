@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use baton_protocol::agent::balancer::{OF_NGINX, Server, Weighting};
-use baton_protocol::agent::remark::Remark;
+use baton_protocol::agent::remark::{Effect, Remark};
 use baton_protocol::agent::requests::{Details, RequestCount};
 use baton_protocol::agent::routes::{RouteCount, RouteTable};
 use baton_protocol::agent::visit::Site;
+use baton_protocol::fleet::suspension::{Closure, SiteClosure};
 use baton_protocol::id::GroupName;
 use baton_protocol::slot::ServerName;
 
@@ -39,6 +40,8 @@ pub(super) struct Group {
     lanes: Lanes,
     /// Whether the last server was drained, and none has got users since.
     is_withdrawn: bool,
+    /// State of the sites in a maintenance.
+    pub(super) closure: Option<Closure>,
     /// Servers that nginx has got last.
     loaded: Servers,
     /// Servers in the group's file. They differ from the loaded ones while none of those gets users.
@@ -83,6 +86,7 @@ impl Group {
             mandate: Err(String::new()),
             lanes: Lanes::resumed(&on_disk),
             is_withdrawn: false,
+            closure: None,
             loaded: on_disk.clone(),
             on_disk,
             sources: Sources::new(),
@@ -201,6 +205,7 @@ impl Group {
             upstream: layout.upstream.as_ref()?,
             server_options: &mandate.server_options,
             shares: &mandate.shares,
+            is_closed: mandate.maintenance.is_some(),
             has_cookie: !mandate.no_cookie && program.can_set_cookies(),
             layout,
             servers,
@@ -289,6 +294,29 @@ impl Group {
         let path = &self.places.servers;
         file::replace(path, &files.servers())
             .map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    /// Notes how far a maintenance has closed the sites, once nginx has the present files. Only its workers from before can still pass requests on.
+    pub(super) fn follow_closure(&mut self, held: &BTreeMap<u32, Held>) {
+        let is_open = |worker: &Held| {
+            worker.waiting > 0
+                || self
+                    .loaded
+                    .values()
+                    .any(|(at, _)| worker.servers.get(at).is_some_and(|count| *count > 0))
+        };
+        let goes_around = self
+            .remarks
+            .iter()
+            .any(|remark| matches!(remark.effect, Effect::Around | Effect::Unused));
+        let state = |id| match self.closure {
+            _ if !self.layout.can_close || goes_around => (id, SiteClosure::Incomplete),
+            Some((known, SiteClosure::Closed)) if known == id => (id, SiteClosure::Closed),
+            _ if held.values().any(is_open) => (id, SiteClosure::Draining),
+            _ => (id, SiteClosure::Closed),
+        };
+        self.closure =
+            self.mandate.as_ref().ok().and_then(|mandate| mandate.maintenance).map(state);
     }
 
     pub(super) fn seen(

@@ -23,6 +23,8 @@ pub(super) struct Layout {
     pub(super) is_used: bool,
     /// Whether baton's log gets any of those.
     pub(super) is_logged: bool,
+    /// Whether a maintenance closes all those blocks.
+    pub(super) can_close: bool,
     /// Way into a site that reaches the group by HTTP.
     pub(super) entrance: Option<Entrance>,
 }
@@ -41,6 +43,7 @@ impl Layout {
             refuses_cookie: theirs.any(|it| it.words.contains(&"backup"))
                 || Block::all(config).iter().any(|it| second_cookie(it.own, places).is_some()),
             is_used: !users.is_empty(),
+            can_close: users.iter().all(|block| places.closes(block)),
             is_logged: users.iter().any(|it| logging.counts(it, places)),
             logging,
             entrance: super::entrance::among(&users),

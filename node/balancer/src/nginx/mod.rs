@@ -14,6 +14,7 @@ mod entrance;
 mod errors;
 mod files;
 mod group;
+mod includes;
 mod layout;
 mod log;
 mod probe;

@@ -10,6 +10,7 @@ use baton_protocol::agent::remark::{Effect, Remark};
 
 use super::blocks::{Block, Pass};
 use super::files::{HEADERS, Places, is_batons};
+use super::includes::Edit;
 use super::layout::{self, Layout};
 use super::site_logs::{self, is_off};
 use super::syntax::Directive;
@@ -41,11 +42,11 @@ fn include(file: &Path) -> String {
 }
 
 fn replace(line: &Directive<'_>, new: &str) -> String {
-    format!("replace {line} by:  {new}")
+    Edit::Replace(line, new.to_owned()).to_string()
 }
 
 fn add(line: &Directive<'_>, new: &str) -> String {
-    format!("after {line}, add:  {new}")
+    Edit::Add(line, new.to_owned()).to_string()
 }
 
 /// Returns the lines `proxy_set_header` that would hold in a block without baton's include.
@@ -76,7 +77,7 @@ fn is_shared(line: &Directive<'_>, blocks: &[Block<'_>]) -> bool {
     BTreeSet::from_iter(blocks.iter().filter(has_line).map(texts)).len() > 1
 }
 
-impl Review<'_> {
+impl<'a> Review<'a> {
     /// Returns the remarks, the worst first.
     pub(super) fn remarks(&self) -> Vec<Remark> {
         let Some(upstream) = &self.layout.upstream else { return Vec::new() };
@@ -89,13 +90,39 @@ impl Review<'_> {
         all.extend(blocks.iter().flat_map(|it| self.beside_include(it, &blocks, upstream)));
         all.extend(blocks.iter().filter_map(|block| self.in_own_site(block)));
         all.extend(blocks.iter().filter_map(|it| self.beside_small_includes(it)));
-        all.extend(users.iter().flat_map(|it| self.uncounted(it)));
+        let uncounted = users.iter().flat_map(|it| self.uncounted(it));
+        all.extend(
+            uncounted.map(|(problem, edit)| remark(Effect::Uncounted, problem, edit.to_string())),
+        );
         all.extend(users.iter().filter_map(|it| self.without_cookie(it)));
         all.sort_by_key(|it| it.effect);
         // One edit may help many locations.
         let mut said = BTreeSet::new();
         all.retain(|it| said.insert(it.fix.clone()));
         all
+    }
+
+    /// Returns the edits after which baton counts all requests of the group, keeps each user on one version, and can close its locations.
+    pub(super) fn missing_includes(&self) -> Vec<Edit<'a>> {
+        let mut edits = Vec::new();
+        for block in
+            self.layout.upstream.iter().flat_map(|upstream| layout::users(self.config, upstream))
+        {
+            let has_own_cookie = !block.in_force("userid", |line| !is_batons(line.file)).is_empty();
+            let cookie = self
+                .without_cookie(&block)
+                .filter(|_| !has_own_cookie)
+                .map(|_| &self.places.cookie);
+            let page = (!self.places.closes(&block)).then_some(&self.places.maintenance);
+            edits.extend(
+                cookie
+                    .into_iter()
+                    .chain(page)
+                    .map(|file| Edit::Add(block.location(), include(file))),
+            );
+            edits.extend(self.uncounted(&block).into_iter().map(|(_, edit)| edit));
+        }
+        edits
     }
 
     /// Returns the remark on a configuration that has no line for the group yet.
@@ -279,7 +306,7 @@ impl Review<'_> {
     }
 
     /// Names the lines because of which baton's log misses requests that a block sends to the group.
-    fn uncounted(&self, block: &Block<'_>) -> Vec<Remark> {
+    fn uncounted(&self, block: &Block<'a>) -> Vec<(String, Edit<'a>)> {
         let kind = block.pass().map_or("", |it| it.directive.word(0).trim_end_matches("_pass"));
         let switch = format!("{kind}_intercept_errors");
         let mut switches =
@@ -304,7 +331,7 @@ impl Review<'_> {
             internal.filter(|it| it.pass().is_none() && it.pattern().0 != "=").map(|it| (None, it)),
         );
         ends.retain(|(_, end)| !self.layout.logging.counts(end, self.places));
-        let gap = |(page, end): (Option<&Directive<'_>>, Block<'_>)| {
+        let gap = |(page, end): (Option<&Directive<'_>>, Block<'a>)| {
             let (cause, fix) = self.missing_log(&end);
             let problem = match page {
                 Some(page) => {
@@ -312,28 +339,28 @@ impl Review<'_> {
                 }
                 None => format!("baton does not count the requests that end below {cause}"),
             };
-            remark(Effect::Uncounted, problem, fix)
+            (problem, fix)
         };
         ends.into_iter().map(gap).collect()
     }
 
     /// Returns the line that keeps baton's log from a block, and the edit that brings it there.
-    fn missing_log(&self, end: &Block<'_>) -> (String, String) {
+    fn missing_log(&self, end: &Block<'a>) -> (String, Edit<'a>) {
         let line = include(&self.places.count);
         let Some(source) = self.layout.logging.source(end, self.places) else {
             let site = end.site();
             return (
                 site.to_string(),
-                add(site, &format!("access_log {}; {line}", self.default_log)),
+                Edit::Add(site, format!("access_log {}; {line}", self.default_log)),
             );
         };
         let mut logs = source.all("access_log").filter(|it| !is_batons(it.file));
         let cause = logs.find(|it| !is_off(source) || it.word(1) == "off").unwrap_or(source);
         let fix = match (source.word(0), is_off(source)) {
-            ("http", _) => add(end.site(), &line),
+            ("http", _) => Edit::Add(end.site(), line),
             // `off` would turn off baton's log, too.
-            (_, true) => replace(cause, &format!("access_log /dev/null; {line}")),
-            (_, false) => add(cause, &line),
+            (_, true) => Edit::Replace(cause, format!("access_log /dev/null; {line}")),
+            (_, false) => Edit::Add(cause, line),
         };
         (cause.to_string(), fix)
     }

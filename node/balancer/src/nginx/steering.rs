@@ -189,6 +189,9 @@ impl Balancer for Steering {
                 held
             }
         };
+        if let Ok(held) = &held {
+            self.groups.iter_mut().for_each(|group| group.follow_closure(held));
+        }
         let reading = |group: &Group| {
             let servers = held
                 .as_ref()
@@ -201,6 +204,7 @@ impl Balancer for Steering {
                 status,
                 remarks: group.remarks.clone(),
                 site: group.site(),
+                closure: group.closure,
             }
         };
         self.groups.iter().map(reading).collect()

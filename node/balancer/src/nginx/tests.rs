@@ -241,6 +241,7 @@ fn a_later_daemon_reads_the_servers_back() {
             server_options: &[],
             shares: &[],
             has_cookie: true,
+            is_closed: false,
             layout,
             servers: &servers,
             site: None,

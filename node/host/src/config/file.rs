@@ -207,6 +207,7 @@ impl Text<'_> {
                     let switch = self.value(&key, Shape::Switch, value)?;
                     group.show_release = Some(matches!(switch, Value::Switch(true)));
                 }
+                "converted" => group.converted = Some(self.parsed(&key, value, unit::file)?),
                 "container" => group.container = Some(self.container(&key, value)?),
                 "directory" => group.directory = Some(self.parsed(&key, value, unit::directory)?),
                 "persist" => group.persist = self.parsed_list(&key, value, unit::persisted)?,

@@ -28,6 +28,8 @@ pub struct GroupConfig {
     pub together: Vec<String>,
     /// Whether the directory of an adopted service shows its release to the other programs of the server.
     pub show_release: bool,
+    /// Record of the adopted units that baton has replaced by its own.
+    pub converted: Option<PathBuf>,
     /// Program or unit that has the group's port, and passes the requests on to the service.
     pub port_owner: Option<String>,
     /// Rights of containers; `None` if this server runs no images for the group.
@@ -136,6 +138,7 @@ pub(super) struct GroupSettings {
     pub(super) units: Vec<String>,
     pub(super) together: Vec<String>,
     pub(super) show_release: Option<bool>,
+    pub(super) converted: Option<PathBuf>,
     pub(super) port_owner: Option<String>,
     pub(super) container: Option<ContainerConfig>,
     pub(super) directory: Option<PathBuf>,
@@ -155,11 +158,12 @@ pub(super) struct GroupSettings {
 }
 
 /// Names of the keys, for suggestions.
-pub(super) const KEYS: [&str; 19] = [
+pub(super) const KEYS: [&str; 20] = [
     "unit",
     "units",
     "together",
     "show_release",
+    "converted",
     "container",
     "directory",
     "persist",
@@ -215,6 +219,11 @@ impl GroupSettings {
     fn check_adoption(&self) -> Result<(), &'static str> {
         if self.units.is_empty() && self.show_release.is_some() {
             return Err("show_release is only for a service with a unit of its own: remove it");
+        }
+        if self.converted.is_some() && !self.units.is_empty() {
+            return Err(
+                "a converted service has no unit of its own. To return to it: baton group convert --back",
+            );
         }
         match self.together.as_slice() {
             [] => Ok(()),
@@ -296,6 +305,7 @@ impl GroupSettings {
             together: self.together,
             show_release: self.show_release.unwrap_or_default(),
             port_owner: self.port_owner,
+            converted: self.converted,
             container: self.container,
             reload: self.reload,
             site: self.site,

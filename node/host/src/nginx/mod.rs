@@ -4,6 +4,7 @@
 //! * [`syntax`]: what a configuration says; [`own_lines`]: the lines of a person, to which baton's defaults give way
 //! * [`site_rules`]: the includes of the site of a release of files
 
+pub mod maintenance;
 pub mod own_lines;
 pub mod program;
 pub mod site_rules;

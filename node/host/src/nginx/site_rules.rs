@@ -83,6 +83,8 @@ pub struct Facts<'a> {
     pub proxies: Option<&'a BTreeSet<IpAddr>>,
     /// Lines of a person for the site.
     pub own: &'a OwnLines,
+    /// Whether users get the page of a maintenance.
+    pub is_closed: bool,
 }
 
 impl Facts<'_> {
@@ -130,6 +132,15 @@ impl Facts<'_> {
             // A block with `types` inherits none.
             let usual = if own.has_in_site(&["types"]) { "" } else { "include mime.types;\n" };
             let _ = writeln!(text, "{usual}types {{{unknown} }}");
+        }
+        if self.is_closed {
+            // Probes come from this machine, and unlike a proxy beside nginx, they name no client.
+            let _ = writeln!(
+                text,
+                "{}{}set $baton_asker $remote_addr$http_x_forwarded_for;\nif ($baton_asker !~ '^(127\\.0\\.0\\.1|::1)$') {{ return 503; }}",
+                super::maintenance::location(),
+                super::maintenance::error_page(own)
+            );
         }
         text += &self.release_lines();
         if own.has_in_site(&["index", "autoindex"]) {

@@ -237,6 +237,7 @@ impl Store {
                 .map(|spec| spec.ready.intended.clone())
                 .unwrap_or_default(),
             closed: manifest.service().map(|spec| spec.site.closed.clone()).unwrap_or_default(),
+            has_once: manifest.service().is_some_and(|spec| !spec.once.is_empty()),
             has_assets: manifest.service().is_some_and(|spec| !spec.assets.is_empty()),
             tasks: manifest.service().map(ServiceSpec::titles).unwrap_or_default(),
             origin: request.origin.clone(),

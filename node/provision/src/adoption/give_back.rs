@@ -35,6 +35,11 @@ pub async fn run(caller: &Caller, group: &GroupName, last: bool, config_file: &P
         let is_link = Directory::new(&it.unit.directory, &it.unit.persist).is_link();
         !it.unit.is_adopted() && current.exists() && (is_link || Leaving::has_begun(&state))
     };
+    if config.groups.get(group).is_some_and(|settings| settings.converted.is_some()) {
+        return Err(Failed::refused(format!(
+            "{group} runs in baton's own units. First return to yours: baton group convert {group} --back"
+        )));
+    }
     if config.groups.get(group).is_some_and(|it| it.site.is_some()) {
         return Err(Failed::refused(format!(
             "baton has set up this site itself, so there is nothing to give back. To end it: baton group remove {group}"

@@ -172,8 +172,16 @@ impl Change {
                 let is_kept = Edition::of_site(group) == Edition::Second;
                 let (own, rules) =
                     (&OwnLines::read(&site::own_lines(group)), &SiteRules::default());
-                for (path, text) in
-                    (Facts { group, kind: *kind, rules, former: None, proxies: None, own }).files()
+                for (path, text) in (Facts {
+                    group,
+                    kind: *kind,
+                    rules,
+                    former: None,
+                    proxies: None,
+                    own,
+                    is_closed: false,
+                })
+                .files()
                 {
                     if !is_kept || !path.exists() {
                         let directory = Access::Public.directory(path.with_file_name(""));
@@ -333,7 +341,7 @@ pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> String + use<> {
 }
 
 /// Runs a program to its end, and returns its output.
-pub(super) fn output(words: &[impl AsRef<str>]) -> Result<String, String> {
+pub(crate) fn output(words: &[impl AsRef<str>]) -> Result<String, String> {
     let words = Vec::from_iter(words.iter().map(AsRef::as_ref));
     let (program, arguments) = words.split_first().ok_or("there is no command")?;
     let ended = Command::new(program)

@@ -9,7 +9,7 @@
 
 mod apt;
 pub mod behind;
-mod change;
+pub(crate) mod change;
 mod firewall;
 pub mod front;
 mod kind;
@@ -17,7 +17,7 @@ pub mod lines;
 pub mod model;
 mod request;
 mod site_settings;
-mod turn;
+pub(crate) mod turn;
 pub mod undo;
 
 use std::collections::BTreeSet;
@@ -285,7 +285,7 @@ impl Plan {
     }
 }
 
-fn config_text() -> Result<String, String> {
+pub(crate) fn config_text() -> Result<String, String> {
     let file = Path::new(DEFAULT_CONFIG);
     match file.exists() {
         true => config::read(file).map_err(|error| format!("{DEFAULT_CONFIG}: {error}")),
@@ -294,7 +294,7 @@ fn config_text() -> Result<String, String> {
 }
 
 /// Returns the configuration that a daemon would have with this `node.toml`.
-fn config_in(text: &str) -> Result<Config, String> {
+pub(crate) fn config_in(text: &str) -> Result<Config, String> {
     Config::of_text(text)
         .map_err(|why| format!("the new lines do not fit its configuration: {why}"))
 }

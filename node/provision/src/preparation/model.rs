@@ -58,6 +58,8 @@ impl Model {
         if settings.unit.is_adopted() {
             model.add_directory(&settings.unit.directory);
             settings.unit_names().iter().try_for_each(|unit| model.add_unit(unit, &settings))?;
+        } else if let Some(file) = &settings.converted {
+            model.add_conversion(file, &settings)?;
         } else if let baton_host::config::UnitOrigin::Generated { user: Some(user) } =
             &settings.unit.origin
         {
@@ -83,6 +85,33 @@ impl Model {
             }
         }
         Ok(model)
+    }
+
+    /// The former units are only the way back: a person may have deleted them, and the release may bring their programs by now.
+    fn add_conversion(&mut self, file: &Path, settings: &GroupConfig) -> Result<(), String> {
+        let record = baton_service::conversion::Conversion::load(file)?;
+        self.add_directory(&settings.unit.directory);
+        self.add_file(file, file, false);
+        self.add_user(&record.user);
+        for (key, value) in
+            record.units().flat_map(|former| &former.lines).filter_map(|line| line.split_once('='))
+        {
+            let path = Path::new(value.trim_start_matches('-'));
+            match key {
+                "EnvironmentFile"
+                    if path.is_file() && !path.starts_with(&settings.unit.directory) =>
+                {
+                    self.add_file(path, path, true)
+                }
+                "Group" | "SupplementaryGroups" => self
+                    .groups
+                    .extend(value.split_whitespace().filter_map(|name| entry("group", name))),
+                _ => {}
+            }
+        }
+        record.units().try_for_each(|former| self.add_unit(&former.unit, settings))?;
+        self.programs.retain(|program| !program.starts_with("/usr/bin"));
+        Ok(())
     }
 
     fn add_unit(&mut self, unit: &str, settings: &GroupConfig) -> Result<(), String> {

@@ -23,7 +23,7 @@ pub(super) fn progress(text: &str) {
 }
 
 /// Waits until no other preparation runs. One goes on after a Ctrl-C at the laptop.
-pub(super) fn lock() -> Result<File, String> {
+pub(crate) fn lock() -> Result<File, String> {
     let failed = at(Path::new(LOCK));
     let file = Access::Private.kept_file(LOCK).and_then(|_| File::open(LOCK)).map_err(failed)?;
     let began = Instant::now();

@@ -558,6 +558,7 @@ mod tests {
             workers: Vec::new(),
             together: Vec::new(),
             show_release: false,
+            converted: None,
             port_owner: None,
             container: None,
             reload: Vec::new(),
@@ -579,6 +580,7 @@ mod tests {
             notes: Default::default(),
             draft: Default::default(),
             offer: Default::default(),
+            limits: Default::default(),
         };
         let setup = Setup {
             group: group.clone(),

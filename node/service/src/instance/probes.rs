@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use baton_protocol::agent::service::{ProbeFailure, ServiceEvent, pause_until_ready};
+use baton_protocol::agent::service::{ProbeFailure, ServiceEvent, WorkerState, pause_until_ready};
 use baton_protocol::baton_toml::service::Probe;
 use baton_protocol::id::ReleaseId;
 
 use super::{COUNT_EVERY, Service};
 use crate::probe::probe;
 use crate::supervisor::Supervisor;
+use crate::worker_limits::is_halted;
 
 impl<S: Supervisor> Service<S> {
     /// Probes the service in the background. Returns the pause before the next probe.
@@ -71,7 +72,13 @@ impl<S: Supervisor> Service<S> {
 
     async fn tend_workers(&mut self) {
         let Some(running) = &self.running else { return };
-        let state = self.supervisor.tend_workers(running, self.is_in_use()).await;
+        let order = self.setup.launcher.limits.lock().await;
+        let seat = order.seat.filter(|_| order.allows_once());
+        let state = match is_halted(&self.setup.dir.with_file_name(self.setup.group.as_str())) {
+            true => WorkerState::Running,
+            false => self.supervisor.tend_workers(running, self.is_in_use(), seat).await,
+        };
+        drop(order);
         self.tell(ServiceEvent::Workers(state)).await;
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use baton_protocol::agent::service::WorkerState;
 use baton_protocol::baton_toml::service::Run;
+use baton_protocol::fleet::once::Seat;
 use baton_protocol::id::ReleaseId;
 use tokio::process::Command;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
@@ -209,12 +210,17 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
         self.processes.retire(run).await;
     }
 
-    async fn tend_workers(&mut self, launch: &Launch, is_in_use: bool) -> WorkerState {
+    async fn tend_workers(
+        &mut self,
+        launch: &Launch,
+        is_in_use: bool,
+        seat: Option<Seat>,
+    ) -> WorkerState {
         // `baton unadopt` stops them for good.
         if self.shown.is_some() && Leaving::has_begun(&self.dir) {
             return WorkerState::Running;
         }
-        self.processes.tend_workers(launch, is_in_use).await
+        self.processes.tend_workers(launch, is_in_use, seat).await
     }
 
     fn renew_workers(&mut self) {

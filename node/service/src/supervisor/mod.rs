@@ -11,6 +11,7 @@ pub mod unit;
 
 use baton_protocol::agent::service::WorkerState;
 use baton_protocol::baton_toml::service::Run;
+use baton_protocol::fleet::once::Seat;
 use baton_protocol::id::ReleaseId;
 
 use super::launch::{Audience, Launch};
@@ -61,11 +62,12 @@ pub trait Supervisor: Send + Sync + 'static {
     fn retire(&mut self, run: &Run) -> impl Future<Output = ()> + Send;
 
     /// Returns the state of the workers of a release. If its instance `is_in_use`, this first replaces
-    /// the workers of another release.
+    /// the workers of another release. Those with `once` start and count only with the `seat`.
     fn tend_workers(
         &mut self,
         launch: &Launch,
         is_in_use: bool,
+        seat: Option<Seat>,
     ) -> impl Future<Output = WorkerState> + Send;
 
     /// Has the workers restarted when they are next tended, even if they run the same release.

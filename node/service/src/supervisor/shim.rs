@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use baton_protocol::agent::service::WorkerState;
 use baton_protocol::baton_toml::service::Run;
+use baton_protocol::fleet::once::Seat;
 use baton_protocol::id::{GroupName, ReleaseId};
 use baton_protocol::limits::REASON_BYTES_MAX;
 use baton_protocol::text;
@@ -134,11 +135,16 @@ impl Supervisor for ShimSupervisor {
         self.stop(run).await;
     }
 
-    async fn tend_workers(&mut self, launch: &Launch, is_in_use: bool) -> WorkerState {
+    async fn tend_workers(
+        &mut self,
+        launch: &Launch,
+        is_in_use: bool,
+        seat: Option<Seat>,
+    ) -> WorkerState {
         match is_in_use {
             true => self
                 .workers
-                .tend(launch, &self.secrets)
+                .tend(launch, &self.secrets, seat.is_some())
                 .await
                 .unwrap_or_else(|it| WorkerState::Failed(format!("a worker: {it}"))),
             false if launch.spec.workers.is_empty() => WorkerState::Running,

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use baton_host::store::write_atomically;
 use baton_protocol::agent::service::WorkerState;
+use baton_protocol::agent::worker_orders::WorkerOrder;
 use baton_protocol::baton_toml::service::Run;
 use baton_protocol::id::GroupName;
 use tokio_util::task::AbortOnDropHandle;
@@ -21,6 +23,42 @@ const WORKERS: &str = ".workers";
 pub(crate) fn directories(run_dir: &Path, group: &GroupName) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(run_dir.join(WORKERS).join(group.as_str()));
     entries.into_iter().flatten().flatten().map(|it| it.path()).collect()
+}
+
+/// Name of the file with the [`Manner`] of a worker, in its directory.
+const MANNER: &str = "manner.json";
+
+/// Facts for stopping a worker whose release is not at hand.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Manner {
+    is_once: bool,
+    signal: i32,
+    stop_timeout: std::time::Duration,
+}
+
+/// Stops the workers that an order forbids, and waits for their end.
+pub(crate) async fn stop_forbidden(
+    run_dir: &Path,
+    group: &GroupName,
+    program: &ShimProgram,
+    order: WorkerOrder,
+) -> Result<(), String> {
+    let stops = directories(run_dir, group).into_iter().map(|dir| async move {
+        let (stored, usual) = (std::fs::read(dir.join(MANNER)).unwrap_or_default(), Run::by_unit());
+        let manner = serde_json::from_slice(&stored).unwrap_or(Manner {
+            is_once: false,
+            signal: usual.signal(),
+            stop_timeout: usual.stop_timeout,
+        });
+        if order.maintenance.is_some() || (manner.is_once && !order.allows_once()) {
+            ServiceHandle::new(dir, program.clone())
+                .stop(manner.signal, manner.stop_timeout)
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        Ok::<(), String>(())
+    });
+    futures::future::try_join_all(Vec::from_iter(stops)).await.map(drop)
 }
 
 /// Workers of a group. They belong to no slot, and run the release of the instance that is in use.
@@ -65,6 +103,7 @@ impl ShimWorkers {
         &mut self,
         launch: &Launch,
         secrets: &Secrets,
+        has_seat: bool,
     ) -> Result<WorkerState, ExecError> {
         self.stops.retain(|it| !it.is_finished());
         if self.stops.is_empty() {
@@ -76,9 +115,14 @@ impl ShimWorkers {
         let mut state = WorkerState::Running;
         for (name, run) in &launch.spec.workers {
             let dir = self.run_dir.join(WORKERS).join(self.group.as_str()).join(name.as_str());
+            let is_once = launch.spec.once.contains(name);
+            if is_once && !has_seat {
+                self.running.remove(&dir);
+                continue;
+            }
             let handle = ServiceHandle::new(&dir, self.program.clone());
             let before = handle.ensure_shim().await?.state;
-            let has_run = self.running.insert(dir, run.clone()).is_some();
+            let has_run = self.running.insert(dir.clone(), run.clone()).is_some();
             match before {
                 State::Running(_) => continue,
                 State::Ending(_) => return Ok(WorkerState::Replacing),
@@ -97,6 +141,16 @@ impl ShimWorkers {
             let (release, version, group) =
                 (launch.release, launch.version.clone(), self.group.clone());
             let (tree, command, env) = (tree.clone(), run.command.clone(), run.env.clone());
+            let manner = serde_json::json!(Manner {
+                is_once,
+                signal: run.signal(),
+                stop_timeout: run.stop_timeout
+            });
+            if let Err(error) = write_atomically(&dir.join(MANNER), manner.to_string().as_bytes())
+                && is_once
+            {
+                return Ok(WorkerState::Failed(format!("the worker {name} cannot start: {error}")));
+            }
             handle.start(Start { release, version, group, tree, command, env }).await?;
         }
         Ok(state)

@@ -27,6 +27,15 @@ const UNFIT: [&str; 16] = [
 ];
 
 impl Systemd {
+    /// Returns the time that a service has to stop.
+    ///
+    /// # Errors
+    /// See [`SystemdError`].
+    pub async fn stop_timeout(&mut self, unit: &str) -> Result<std::time::Duration, SystemdError> {
+        let path = self.path(unit).await?;
+        self.get(&path, SERVICE, "TimeoutStopUSec").await.map(std::time::Duration::from_micros)
+    }
+
     /// Returns the settings of a service that also fit a command beside it, one in each line. `without` is a file of the
     /// unit to leave out. `None` if systemd cannot load the unit.
     ///
@@ -59,24 +68,52 @@ impl Systemd {
     }
 }
 
+/// Line of a unit file.
+#[derive(Clone, Debug)]
+pub struct Setting {
+    /// Section, without its brackets.
+    pub section: String,
+    /// Name of the setting.
+    pub key: String,
+    /// Value, in which the unit's name is filled in.
+    pub value: String,
+}
+
+impl Setting {
+    /// Returns the lines in the text of one of a unit's files.
+    pub fn all(text: &str, unit: &str) -> Vec<Self> {
+        let is_comment = |line: &&str| line.trim_start().starts_with(['#', ';']);
+        let lines: Vec<_> = text.lines().filter(|line| !is_comment(line)).collect();
+        let (mut section, mut settings) = (String::new(), Vec::new());
+        for line in lines.join("\n").replace("\\\n", " ").lines().map(str::trim) {
+            if line.starts_with('[') {
+                line.trim_matches(['[', ']']).clone_into(&mut section);
+            } else if let Some((key, value)) = line.split_once('=') {
+                settings.push(Self {
+                    section: section.clone(),
+                    key: key.trim().to_owned(),
+                    value: specified(value.trim(), unit),
+                });
+            }
+        }
+        settings
+    }
+
+    /// Whether it also fits another command with the same user and files.
+    pub fn fits_others(&self) -> bool {
+        self.section == "Service"
+            && !self.key.starts_with("Exec")
+            && !UNFIT.iter().any(|unfit| self.key.starts_with(unfit))
+    }
+}
+
 /// Returns the fitting settings in the section `[Service]` of a unit file.
 fn fitting(text: &str, unit: &str) -> String {
-    let is_comment = |line: &&str| line.trim_start().starts_with(['#', ';']);
-    let lines: Vec<_> = text.lines().filter(|line| !is_comment(line)).collect();
-    let mut is_service = false;
-    let mut settings = String::new();
-    for line in lines.join("\n").replace("\\\n", " ").lines().map(str::trim) {
-        if line.starts_with('[') {
-            is_service = line == "[Service]";
-            continue;
-        }
-        let Some((key, value)) = line.split_once('=').filter(|_| is_service) else { continue };
-        let (key, value) = (key.trim(), value.trim());
-        if !key.starts_with("Exec") && !UNFIT.iter().any(|unfit| key.starts_with(unfit)) {
-            settings.push_str(&format!("{key}={}\n", specified(value, unit)));
-        }
-    }
-    settings
+    Setting::all(text, unit)
+        .into_iter()
+        .filter(Setting::fits_others)
+        .map(|Setting { key, value, .. }| format!("{key}={value}\n"))
+        .collect()
 }
 
 /// Replaces the specifiers for parts of the unit's name, and for directories (systemd.unit(5), "Specifiers").

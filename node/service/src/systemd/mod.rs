@@ -10,7 +10,7 @@
 pub mod container;
 pub mod drop_in;
 pub mod environment;
-mod inherited;
+pub mod inherited;
 pub mod journal;
 pub mod mounts;
 pub(crate) mod plain_copy;

@@ -29,6 +29,8 @@ pub struct Program<'a> {
     pub tree: &'a Path,
     /// Lines that mount the paths of `writable`.
     pub writable: String,
+    /// Lines of the unit that the service had before its conversion.
+    pub carried: String,
     /// Further place at which the release appears, with its paths of `persist` and `writable`.
     pub former_directory: Option<&'a Path>,
     /// How the release is started and stopped.
@@ -126,7 +128,7 @@ pub(crate) fn frame(
 
 /// Returns the lines that give a program its user, files and environment.
 pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
-    let Program { tree, writable, user, data_dir, variables, .. } = program;
+    let Program { tree, writable, carried, user, data_dir, variables, .. } = program;
     let files = format!(
         "BindReadOnlyPaths={}:{}\n{}{writable}",
         tree.display(),
@@ -140,7 +142,7 @@ pub fn settings(unit: &UnitConfig, program: &Program<'_>) -> String {
     let home = program.home.as_ref().map(|home| format!("Environment=HOME={}\n", home.display()));
     let home = home.unwrap_or_default();
     format!(
-        "User={user}\n\
+        "{carried}User={user}\n\
          NoNewPrivileges=yes\n\
          WorkingDirectory={directory}\n\
          TemporaryFileSystem={data_dir}:ro\n\
@@ -284,6 +286,7 @@ mod tests {
             tree: Path::new("/var/lib/baton/releases/shop/ab/tree"),
             run: &Run { stop_timeout: Duration::from_millis(1500), ..run },
             writable: String::new(),
+            carried: String::new(),
             former_directory: None,
             user: "baton-web",
             home: None,

@@ -65,6 +65,8 @@ pub(super) struct Rule {
     pub tasks: BTreeMap<String, String>,
     pub each_server: bool,
     pub workers: BTreeMap<String, String>,
+    /// Commands that are due each minute.
+    pub jobs: BTreeMap<String, String>,
     /// Port at which the service always listens.
     pub port: Option<String>,
 

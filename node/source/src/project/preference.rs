@@ -283,8 +283,13 @@ impl Proposal {
             let first = declared.iter().find(|it| counts(it) && !of(it).is_empty());
             let taken = first.map(of).cloned().unwrap_or_default();
             let text = Vec::from_iter(taken.values().map(|it| it.join(" "))).join(" ");
+            self.all.jobs.retain(|name, _| !has_word(&text, &[name]));
             own.retain(|name, _| {
-                !has_word(&text, &[name]) && (name != "migrate" || taken.is_empty())
+                // A process for Celery's beat replaces no worker of Celery.
+                let is_replaced =
+                    has_word(&text, &[name]) && (name != "celery" || has_word(&text, &["worker"]));
+                let has_beat = name == "beat" && text.split(' ').any(|word| word == "-B");
+                !is_replaced && !has_beat && (name != "migrate" || taken.is_empty())
             });
             for (file, (name, words)) in
                 declared.iter().flat_map(|it| of(it).iter().map(move |command| (it, command)))
@@ -379,6 +384,9 @@ impl Proposal {
                 known.tasks.values().next().map(example).unwrap_or_default()
             )),
             (false, _) => {}
+        }
+        for command in known.jobs.values().filter(|_| !scripts.contains("schedule")) {
+            self.all.unknown.push(format!("whether the image runs the schedule itself. Otherwise add a [[job]] for each minute{}", example(command)));
         }
         for (name, command) in known
             .workers

@@ -66,6 +66,14 @@ fn table<'a>(keys: impl IntoIterator<Item = (&'a str, Option<Item>)>) -> Table {
     table
 }
 
+/// Returns whether a command starts work by the clock, so that a second copy would do everything twice.
+fn is_scheduler(command: &str) -> bool {
+    let words = Vec::from_iter(command.split([' ', '/', '\'', '"']));
+    let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
+    (has(&["celery"]) && has(&["beat", "--beat", "-B"]))
+        || has(&["clockwork", "clock.py", "rqscheduler", "resque:scheduler", "schedule:work"])
+}
+
 fn matcher<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Gitignore {
     let mut builder = GitignoreBuilder::new("");
     patterns.into_iter().for_each(|it| _ = builder.add_line(None, it));
@@ -122,6 +130,7 @@ impl Proposal {
             (&mut all.env, &rule.env),
             (&mut all.tasks, &rule.tasks),
             (&mut all.workers, &rule.workers),
+            (&mut all.jobs, &rule.jobs),
             (&mut all.headers, &rule.headers),
         ] {
             for (name, text) in from {
@@ -368,12 +377,14 @@ impl Proposal {
     pub fn text(&self) -> String {
         let all = &self.all;
         let words = |command: &String| list(shlex::split(command).unwrap_or_default());
-        let commands = |named: &BTreeMap<String, String>, each_server: bool| {
+        let commands = |named: &BTreeMap<String, String>,
+                        key,
+                        item: &dyn Fn(&str) -> Option<Item>| {
             let entry = |(name, command)| {
                 table([
                     ("name", Some(value(name))),
                     ("command", Some(words(command))),
-                    ("each_server", each_server.then(|| value(true))),
+                    (key, item(command)),
                 ])
             };
             (!named.is_empty()).then(|| named.iter().map(entry).collect::<ArrayOfTables>().into())
@@ -445,8 +456,17 @@ impl Proposal {
             ("run", beside_image),
             ("runtime", (!runtime.is_empty()).then(|| runtime.into())),
             ("build", (!build.is_empty()).then(|| build.into())),
-            ("task", commands(&all.tasks, all.each_server)),
-            ("worker", commands(&all.workers, false)),
+            (
+                "task",
+                commands(&all.tasks, "each_server", &|_| all.each_server.then(|| value(true))),
+            ),
+            (
+                "worker",
+                commands(&all.workers, "once", &|command| {
+                    is_scheduler(command).then(|| value(true))
+                }),
+            ),
+            ("job", commands(&all.jobs, "schedule", &|_| Some(value("* * * * *")))),
             ("ready", Some(self.ready().into())),
         ]);
         format!(

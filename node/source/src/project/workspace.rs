@@ -65,8 +65,12 @@ impl Proposal {
             .iter_mut()
             .filter(|it| it.starts_with('/'))
             .for_each(|it| it.insert_str(0, &format!("/{member}")));
-        for command in
-            all.run.iter_mut().chain(all.tasks.values_mut()).chain(all.workers.values_mut())
+        for command in all
+            .run
+            .iter_mut()
+            .chain(all.tasks.values_mut())
+            .chain(all.workers.values_mut())
+            .chain(all.jobs.values_mut())
         {
             // npm and Yarn install the packages of all members at the top.
             let hoisted = is_hoisted

@@ -1,5 +1,6 @@
 //! Problems of groups, as the leader sees them at this moment.
 
+use baton_protocol::coordinator::once::Placement;
 use baton_protocol::fleet::health::AlarmKind;
 use baton_protocol::fleet::settings::definition::GroupKind;
 
@@ -7,7 +8,7 @@ use super::{Observations, balancer, servers};
 use baton_api::finding::{Finding, FindingKind};
 use baton_api::fix::Fix;
 use baton_api::view::{
-    GroupView, NAMED_MAX, RolloutState, RolloutView, ServiceState, first_line, named,
+    GroupView, NAMED_MAX, OnceView, RolloutState, RolloutView, ServiceState, first_line, named,
 };
 
 /// Share and number of the last minute's requests whose failure is a problem even without an alarm.
@@ -21,6 +22,7 @@ pub fn check(seen: &Observations) -> Vec<Finding> {
             [of_users(group), of_servers(seen, group), of_balancers(seen, group), of_state(group)]
                 .concat(),
         );
+        found.extend(of_once(seen, group));
         found.extend(group.last_rollout.as_ref().and_then(|rollout| of_rollout(group, rollout)));
     }
     found
@@ -36,6 +38,20 @@ pub fn restart(group: &GroupView) -> Vec<Fix> {
         ],
         false => vec![restart],
     }
+}
+
+fn of_once(seen: &Observations, group: &GroupView) -> Option<Finding> {
+    let OnceView { server, placement } =
+        group.once.as_ref().filter(|_| group.maintenance().is_none())?;
+    let finding = |text: &str| FindingKind::Worker.of_group(&group.name, text).about("once");
+    match (placement, server) {
+(Placement::Stranded, Some(server)) if !seen.is_excused(server) || group.serving > Some(0) => Some(
+finding(&format!("the workers with once may run nowhere, because {server} has them and does not answer"))
+.fix(Fix::server_off(server).hint("only if that machine is powered off")),
+),
+(Placement::Nowhere, _) => Some(finding("the workers with once may run nowhere, because no server is ready").fix(Fix::logs(&group.name).hint("for the cause"))),
+_ => None,
+}
 }
 
 fn of_users(group: &GroupView) -> Vec<Finding> {

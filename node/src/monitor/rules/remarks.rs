@@ -23,6 +23,7 @@ pub fn of(seen: &Observations) -> Vec<Notice> {
         .iter()
         .for_each(|text| notices.advice(text));
     for group in &status.groups {
+        notices.of_suspensions(group);
         notices.of_servers(group);
         notices.of_settings(group);
         group.last_rollout.iter().for_each(|rollout| notices.of_rollout(rollout));
@@ -56,6 +57,17 @@ impl Notices {
 
     fn advice(&mut self, text: impl AsRef<str>) {
         self.push(Level::Advice, text.as_ref());
+    }
+
+    fn of_suspensions(&mut self, group: &GroupView) {
+        let name = &group.name;
+        for (kind, suspension) in &group.suspensions {
+            let (kind, since) = (kind.name(), baton_api::view::local_time(suspension.since));
+            self.activity(format!("{name}: {kind} since {since}, by {}: {}. To end it: baton group {kind} {name} --end", suspension.person, suspension.reason));
+        }
+        for (lag, servers) in &group.lags {
+            self.activity(format!("{name}: {}", lag.in_words(name, servers)));
+        }
     }
 
     fn of_servers(&mut self, group: &GroupView) {
@@ -175,9 +187,24 @@ impl Notices {
         for it in &status.spreading {
             self.activity(format!("{} {} is spreading: {}", it.service, it.version, it.spread));
         }
-        for work in status.maintenance.iter().filter(|work| work.state != MaintenanceState::Failed)
-        {
-            self.activity(work.to_string());
+        let mut open = Vec::from_iter(
+            status.maintenance.iter().filter(|work| work.state != MaintenanceState::Failed),
+        );
+        // Many servers wait for the same turn.
+        while let Some(first) = open.first().copied() {
+            let is_alike = |work: &mut &baton_api::view::MaintenanceView| {
+                work.id == first.id
+                    || (first.state == MaintenanceState::Waiting
+                        && (work.state, &work.work, &work.reason)
+                            == (first.state, &first.work, &first.reason))
+            };
+            let others = Vec::from_iter(
+                open.extract_if(.., is_alike).skip(1).map(|work| work.node.as_str()),
+            );
+            self.activity(first.to_string());
+            if !others.is_empty() {
+                self.activity(format!("the same for {}", named(&others)));
+            }
         }
         let followers = seen.of_each(&status.followers, |node| &node.followers);
         for (server, FollowerState { group, source, waits, .. }) in

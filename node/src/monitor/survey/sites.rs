@@ -90,7 +90,8 @@ impl Visits {
             let record = survey.sites.entry(group.name.clone()).or_default();
             record.is_off =
                 survey.health.nodes.iter().any(|server| server.unvisited.contains(&name));
-            if record.is_off {
+            if record.is_off || group.maintenance().is_some() || !group.lags.is_empty() {
+                schedule.visited_at = None;
                 record.views.clear();
                 schedule.streak = Streak::default();
             } else if is_due(schedule.visited_at, schedule.streak.pause(false)) {

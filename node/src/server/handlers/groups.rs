@@ -2,6 +2,10 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
+use baton_api::request::SuspensionRequest;
+use baton_protocol::fleet::command::Command;
+use baton_protocol::fleet::settings::SettingsCommand;
+use baton_protocol::fleet::suspension::SuspensionOrder;
 use baton_protocol::id::{GateName, GroupName, NodeName};
 use baton_protocol::node::Operation;
 
@@ -108,4 +112,18 @@ pub(crate) async fn output(
 ) -> Reply<OutputPage> {
     let (group, server): (GroupName, NodeName) = (parsed(&group)?, parsed(&server)?);
     crate::monitor::output::page(&monitor.node, server, group, query, None).await.map(Json)
+}
+
+pub(crate) async fn suspend(
+    State(node): Node,
+    Path(group): Path<String>,
+    Body(body): Body<SuspensionRequest>,
+) -> Reply<Accepted> {
+    let SuspensionRequest { kind, reason, person } = body;
+    let order = SuspensionOrder { group: parsed(&group)?, kind, reason, person };
+    operate(
+        &node,
+        Operation::EditGroup(Box::new(Command::Settings(SettingsCommand::Suspend(order)))),
+    )
+    .await
 }

@@ -47,6 +47,7 @@ pub(super) fn signed(sequence: u64) -> SignedHeader {
         files: 0,
         ready_path: None,
         is_grpc: false,
+        has_once: false,
         closed: Vec::new(),
         intended: Default::default(),
         build: None,

@@ -64,6 +64,7 @@ fn sample() -> Manifest {
         writable: Vec::new(),
         has_workers_beside_files: false,
         has_runtime: false,
+        once: Vec::new(),
         site: Default::default(),
         jobs: Vec::new(),
     };
@@ -93,6 +94,7 @@ fn header_of(manifest: &Manifest) -> Header {
         files: manifest.files(),
         ready_path: None,
         is_grpc: false,
+        has_once: false,
         closed: Vec::new(),
         intended: Default::default(),
         build: None,

@@ -114,6 +114,8 @@ struct RawFiles {
 #[derive(Deserialize)]
 struct RawWorker {
     name: WorkerName,
+    #[serde(default)]
+    once: bool,
     #[serde(flatten)]
     run: RawRun,
 }
@@ -249,7 +251,7 @@ const SECTIONS: [(&str, &[&str]); 11] = [
         ],
     ),
     ("runtime", &runtime::KEYS),
-    ("worker", &["name", "command", "env", "stop_signal", "stop_timeout"]),
+    ("worker", &["name", "command", "once", "env", "stop_signal", "stop_timeout"]),
     ("container", &["port", "entrypoint", "user", "memory", "cpus", "arguments"]),
 ];
 
@@ -364,7 +366,7 @@ fn directory(text: String) -> Result<SafePath, String> {
 
 fn workers_of(raw: Vec<RawWorker>, main: &Run) -> Result<BTreeMap<WorkerName, Run>, SpecError> {
     let mut workers = BTreeMap::new();
-    for RawWorker { name, run } in raw {
+    for RawWorker { name, run, .. } in raw {
         let mut run = run_of(run)?;
         run.env = main.env.clone().into_iter().chain(run.env).collect();
         if run.command.first().is_none_or(String::is_empty)
@@ -404,6 +406,12 @@ fn spec_of(raw: RawFile) -> Result<ServiceSpec, SpecError> {
     };
     let writable = raw.writable.into_iter().map(|text| directory(text).map_err(outside));
     let mut spec = ServiceSpec {
+        once: raw
+            .worker
+            .iter()
+            .filter(|worker| worker.once)
+            .map(|worker| worker.name.clone())
+            .collect(),
         has_workers_beside_files: is_files && !raw.worker.is_empty(),
         writable: writable.collect::<Result<_, _>>()?,
         workers: workers_of(raw.worker, &run)?,

@@ -79,6 +79,15 @@ impl Coordinator {
             };
             let seen =
                 RolloutEvaluation { now, fleet, evidence: &self.evidence, name, group, rollout };
+            let is_closed = |watcher: &NodeId| {
+                self.evidence
+                    .fresh(now, fleet, *watcher)
+                    .is_some_and(|report| report.closures.contains_key(name))
+            };
+            // The page of a maintenance says nothing about a release.
+            if group.maintenance().is_some() || group.watchers.iter().any(is_closed) {
+                continue;
+            }
             let Some(previous) = seen.guarded_against() else { continue };
             let known = before.remove(name).filter(|trial| trial.rollout == rollout.id);
             let mut trial = known.unwrap_or_else(|| SiteTrial {

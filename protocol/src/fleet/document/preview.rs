@@ -200,6 +200,10 @@ impl Fleet {
             before.front_port.filter(|_| before.front_port != after.front_port),
             before.port.filter(|_| before.port != after.port && !is_steered),
         ];
+        // A container has volumes in place of the directories of a process.
+        let gets_engine = group.stable.is_some()
+            && before.kind.is_none()
+            && after.kind.is_some_and(|kind| !kind.is_site());
         let taken = self.taken_domains(&order.group, &order.definition);
         (before.servers.difference(&after.servers).cloned().map(Removal::Server))
             .chain(before.balancers.difference(&after.balancers).cloned().map(Removal::Balancer))
@@ -212,7 +216,14 @@ impl Fleet {
                     .map(Removal::Domain),
             )
             .chain(taken.into_iter().map(|(other, domain)| Removal::TakenDomain(other, domain)))
-            .chain(before.persist.difference(&after.persist).cloned().map(Removal::Path))
+            .chain(
+                before
+                    .persist
+                    .iter()
+                    .filter(|path| gets_engine || !after.persist.contains(*path))
+                    .cloned()
+                    .map(Removal::Path),
+            )
             .chain(
                 ports
                     .into_iter()
@@ -248,6 +259,14 @@ fn check_followed(
     }
     if servers.is_empty() || !preview.silent.is_empty() {
         return Ok(());
+    }
+    let becomes_site = before.kind.is_none()
+        && after.kind.is_some_and(GroupKind::is_site)
+        && !group.switches_files;
+    if becomes_site && servers.iter().any(|fit| !fit.is_prepared && !fit.listening.is_empty()) {
+        return Err(format!(
+            "the process of {name} has the port that nginx would need. Create another group on another port, deploy there, and give it the domain, which moves in one step"
+        ));
     }
     let needs_two = after.policy.strategy == Strategy::BlueGreen
         && (before.policy.strategy != Strategy::BlueGreen

@@ -10,8 +10,11 @@ use super::*;
 use crate::fleet::command::{CloseProof, Command};
 use crate::fleet::event::Refusal;
 use crate::fleet::level::Rise;
+use crate::fleet::once::SeatChange;
 use crate::fleet::permit::PermitKind;
 use crate::fleet::policy::PolicyChange;
+use crate::fleet::settings::SettingsCommand;
+use crate::fleet::suspension::{SuspensionKind, SuspensionOrder};
 use crate::fleet::tests::{Mesh, key, node};
 use crate::id::Incarnation;
 use crate::trust::credential::{Rights, Scope, Signer, test_signer};
@@ -244,6 +247,22 @@ fn a_server_in_service_leaves_under_its_own_permit_and_stays_out() {
     let values = [
         ("Replace", crate::codec::encode(&mesh.fleet.commands_for(&order).unwrap()[0])),
         ("Left", crate::codec::encode(&left)),
+        (
+            "Seat",
+            crate::codec::encode(&SettingsCommand::Seat((
+                group.clone(),
+                SeatChange::Give(node(1)),
+            ))),
+        ),
+        (
+            "Suspend",
+            crate::codec::encode(&SettingsCommand::Suspend(SuspensionOrder {
+                group: group.clone(),
+                kind: SuspensionKind::Freeze,
+                reason: Some("sale".to_owned()),
+                person: "ann".to_owned(),
+            })),
+        ),
         ("Settings", crate::codec::encode(&mesh.fleet.groups()[&group].settings)),
     ];
     assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::SIXTH));

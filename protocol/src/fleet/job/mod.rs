@@ -201,7 +201,9 @@ impl Group {
 impl Fleet {
     /// Returns the jobs that a group should run, by its release and policy.
     pub fn wanted_jobs<'a>(&'a self, group: &'a Group) -> WantedJobs<'a> {
-        let release = group.release_in_service().filter(|_| !group.policy.jobs_off);
+        let release = group
+            .release_in_service()
+            .filter(|_| !group.policy.jobs_off && group.maintenance().is_none());
         let known = release.and_then(|release| self.releases.get(&release));
         let titles = known.map(|it| it.header.jobs.as_slice()).unwrap_or_default();
         let release = release.filter(|_| !titles.is_empty());

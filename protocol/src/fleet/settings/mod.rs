@@ -26,7 +26,9 @@ use crate::codec::{Field, Variant};
 use crate::fleet::Fleet;
 use crate::fleet::document::replacement::{Edits, Replacement};
 use crate::fleet::event::{Event, Refusal};
+use crate::fleet::once::{Seat, SeatChange};
 use crate::fleet::signed_command::VerifiedCommand;
+use crate::fleet::suspension::{Suspension, SuspensionKind, SuspensionOrder};
 use crate::id::{GroupName, KeyId, LogIndex, NodeId, RevisionId};
 
 pub use activation::{SettingsStep, WantedSettings};
@@ -71,6 +73,12 @@ pub struct Settings {
     /// Traces of the changes of the group's document.
     #[serde(with = "Field::<6>")]
     pub edits: Edits,
+    /// Maintenance and freeze, while they last.
+    #[serde(with = "Field::<6>")]
+    pub suspensions: BTreeMap<SuspensionKind, Suspension>,
+    /// Server for the workers with `once`.
+    #[serde(with = "Field::<6>")]
+    pub seat: Option<Seat>,
 }
 
 /// Command about the settings of a group.
@@ -88,6 +96,10 @@ pub enum SettingsCommand {
     Parity(#[serde(with = "Variant::<6>")] ParityReport),
     /// Replaces the document of a group.
     Replace(#[serde(with = "Variant::<6>")] Box<Replacement>),
+    /// Begins or ends the maintenance of a group, or its freeze.
+    Suspend(#[serde(with = "Variant::<6>")] SuspensionOrder),
+    /// Changes the seat of a group.
+    Seat(#[serde(with = "Variant::<6>")] (GroupName, SeatChange)),
 }
 
 impl Settings {
@@ -157,6 +169,9 @@ impl Settings {
             lines: self.lines.clone(),
             parity: BTreeMap::new(),
             edits: Edits::default(),
+            suspensions: self.suspensions.clone(),
+            // Its server may still run the workers.
+            seat: self.seat,
         }
     }
 }
@@ -177,6 +192,8 @@ impl Fleet {
             SettingsCommand::Share(group, keys) => self.share_keys(group, keys),
             SettingsCommand::Lines(order) => self.set_lines(order),
             SettingsCommand::Parity(report) => self.set_parity(report),
+            SettingsCommand::Suspend(order) => self.suspend((index, verified.at), order),
+            SettingsCommand::Seat((group, change)) => self.change_seat(index, group, *change),
         }
     }
 }

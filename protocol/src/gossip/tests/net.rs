@@ -33,6 +33,7 @@ pub(super) fn release(service: &str, sequence: u64, pieces: usize) -> SignedHead
         files: 1,
         ready_path: None,
         is_grpc: false,
+        has_once: false,
         closed: Vec::new(),
         intended: Default::default(),
         build: None,

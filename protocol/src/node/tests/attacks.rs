@@ -96,6 +96,7 @@ pub(super) fn release(root: u8) -> SignedHeader {
         files: 1,
         ready_path: None,
         is_grpc: false,
+        has_once: false,
         closed: Vec::new(),
         intended: Default::default(),
         build: None,

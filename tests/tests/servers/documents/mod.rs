@@ -28,7 +28,7 @@ require("http").createServer((request, answer) => request.resume().on("end", () 
 "#;
 
 /// Starts these servers in a mesh, and a laptop with the project. `shop.example` leads to the first one.
-fn start(servers: &[&str]) -> Option<Lab> {
+pub(crate) fn start(servers: &[&str]) -> Option<Lab> {
     let lab = Lab::start([LAPTOP].iter().chain(servers).copied())?;
     let laptop = lab.set_up_laptop_and(servers);
     lab.start_authority(90 * 24 * 3600);
@@ -69,7 +69,7 @@ fn apply(lab: &Lab, script: &str, options: &str, code: i32) -> String {
 }
 
 /// Users who send GET and POST, each on a new connection, for ten minutes at most.
-fn start_users(lab: &Lab, address: &str) {
+pub(crate) fn start_users(lab: &Lab, address: &str) {
     let ask = format!(
         "curl -sSk --http1.1 -H Connection:close --max-time 20 --rate 10/s -w '\\n' '{address}?[1-10]'"
     );
@@ -82,7 +82,7 @@ fn start_users(lab: &Lab, address: &str) {
 }
 
 #[track_caller]
-fn assert_all_were_served(lab: &Lab) {
+pub(crate) fn assert_all_were_served(lab: &Lab) {
     lab[LAPTOP].output("systemctl is-active users && touch /tmp/stop");
     lab[LAPTOP].wait_for("! systemctl is-active users");
     let answers = lab[LAPTOP].output("cat /tmp/answers");
@@ -92,7 +92,7 @@ fn assert_all_were_served(lab: &Lab) {
 }
 
 /// Returns the different answers that users get now.
-fn answers(lab: &Lab, address: &str) -> String {
+pub(crate) fn answers(lab: &Lab, address: &str) -> String {
     lab[LAPTOP].output(&format!(
         "curl -sS --http1.1 -H Connection:close -w '\\n' '{address}?[1-24]' | sort -u | paste -sd,"
     ))

@@ -12,7 +12,8 @@ fn a_server_without_the_secrets_is_a_problem_and_holds_up_no_rollout() {
         "[[task]]\nname = 'migrate'\ncommand = ['printenv', 'GREETING']\neach_server = true\n";
     create(&lab, "web", "--servers web1,web2 --port 8000");
     typed(&lab, "printf hello | baton env set GREETING -g web", 0);
-    lab["web3"].output("printf '\\n[groups.web]\\n' >>/etc/baton/node.toml && systemctl restart baton");
+    lab["web3"]
+        .output("printf '\\n[groups.web]\\n' >>/etc/baton/node.toml && systemctl restart baton");
     lab["web1"].wait_for("baton status | grep 'web3.*gets no secrets'");
 
     lab[LAPTOP].put_in_project("baton.toml", &format!("{RELEASE}{task}"));

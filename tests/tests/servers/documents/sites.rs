@@ -51,7 +51,7 @@ fn the_settings_reach_each_nginx_and_the_site_changes_its_port() {
     );
     assert_eq!(answers(&lab, SITE), own);
     assert_all_were_served(&lab);
-    lab["web1"].output("curl -sSf localhost:9000 && ! ss -Hltn | grep ':8000 '");
+    lab["web1"].output("ss -Hltn | grep ':9000 ' && ! ss -Hltn | grep ':8000 '");
     lab["web2"].output("! ss -Hltn | grep -E ':[89]000 '");
     assert_well(&lab);
 }

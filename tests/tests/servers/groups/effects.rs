@@ -172,7 +172,7 @@ fn try_rows(system: System, is_tried: fn(&Row) -> bool) {
     let Some(lab) = Lab::start_with(system, ["web1"]) else { return };
     lab.install_baton();
     lab.form_mesh();
-    let help = lab["web1"].output("baton group create -h | sed '/^Options:/,/^$/!d'");
+    let help = lab["web1"].output("baton group create -h | sed '/^Options:/,/^Options of all/!d'");
     let is_option = |line: &&str| line.starts_with("  -") || line.starts_with("      --");
     let options = help
         .lines()

@@ -17,8 +17,15 @@ const HAPROXY: &str = "frontend public\n bind :80\n default_backend shop\nbacken
 const NGINX: &str = "upstream shop { server web1:8000; server web2:8000; }\n\
                      server { listen 80 default_server; location / { proxy_pass http://shop; proxy_next_upstream off; } }\n";
 
-fn grow(balancer: &str, configuration: &str, redirection: &str) {
-    let Some(lab) = Lab::start([LAPTOP, "web1", "web2", "web3", "web4", "lb1"]) else { return };
+fn grow(balancer: &str, configuration: &str, redirection: &str, servers: usize) {
+    let further = Vec::from_iter((5..=servers).map(|number| format!("web{number}")));
+    let Some(lab) = Lab::start(
+        [LAPTOP, "web1", "web2", "web3", "web4", "lb1"]
+            .into_iter()
+            .chain(further.iter().map(String::as_str)),
+    ) else {
+        return;
+    };
     lab.set_up_laptop(&debian_package());
     for server in [&lab["web1"], &lab["web2"]] {
         server.put_file("/etc/systemd/system/shop.service", UNIT);
@@ -34,14 +41,25 @@ fn grow(balancer: &str, configuration: &str, redirection: &str) {
 
     let mut reader = Reader::of(&lab, "two-to-twenty");
     reader.through("adopt");
-    typed(&lab, "baton group set web --min-healthy 1s", 0);
+    if further.is_empty() {
+        typed(&lab, "baton group set web --min-healthy 1s", 0);
+    }
     commit(&lab, "v2");
     reader.through("baton deploy");
     assert_eq!(served(&lab, "lb1"), "v2");
     reader.through("server add");
     assert_eq!(served(&lab, "lb1 lb1/GREETING web4:8000/GREETING"), "v1hellohello");
+    if !further.is_empty() {
+        typed(
+            &lab,
+            &format!("baton server add dev@{} --like web2 --yes >~/add.log", further.join(" dev@")),
+            0,
+        );
+        assert_lines(&typed(&lab, "printf v2b >VERSION && baton deploy", 0), 30);
+        typed(&lab, "baton group set web --max-unavailable 4", 0);
+    }
     commit(&lab, "v3");
-    reader.through("follow");
+    reader.up_to("follow").run_within(&lab, "{} --every 5s").code(0);
     await_deployment(&lab);
     assert_eq!(served(&lab, "lb1"), "v3");
 
@@ -49,22 +67,58 @@ fn grow(balancer: &str, configuration: &str, redirection: &str) {
     if balancer == "haproxy" {
         apply.follow(&lab, 0);
     }
-    commit(&lab, "v4");
-    within(180, "the canary", || {
-        lab["web1"].shell("baton status").stdout.contains("awaits your approval")
-    });
+    push_for_approval(&lab, "v4");
+    let versions = "rm -f /tmp/jar; curl -sf -b /tmp/jar -c /tmp/jar -w '\\n' 'lb1/?[1-100]' | sort -u | wc -l";
+    assert_eq!(
+        lab[LAPTOP].output(&format!("for client in 1 2 3 4; do {versions}; done | xargs")),
+        "1 1 1 1"
+    );
     reader.up_to("rollout show").run(&lab);
     reader.through("--wait");
     assert_eq!(served(&lab, "lb1"), "v4");
+
+    reader.through("group convert");
+    push_for_approval(&lab, "v5");
+    typed(&lab, "baton rollout promote && baton rollout show --wait", 0);
+    reader.through("blue-green");
+    typed(&lab, "baton group set web --keep 1s", 0);
+    push_for_approval(&lab, "v6");
+    assert!(
+        typed(&lab, "baton rollout show || true", 0)
+            .contains(&format!("{servers} of {servers} have green ready"))
+    );
+    assert_eq!(served(&lab, "lb1"), "v5");
+    assert_lines(&reader.through("--wait"), 30);
+    assert_lines(&reader.through("--reboot"), 60);
+    assert_eq!(served(&lab, "lb1 lb1/GREETING"), "v6hello");
     assert_none_failed(users);
+}
+
+fn push_for_approval(lab: &Lab, version: &str) {
+    commit(lab, version);
+    within(400, "the question", || {
+        lab["web1"].shell("sleep 1; baton status").stdout.contains("awaits your approval")
+    });
+}
+
+#[track_caller]
+fn assert_lines(output: &str, most: usize) {
+    println!("{} lines", output.lines().count());
+    assert!(output.lines().count() <= most, "{output}");
 }
 
 #[test]
 fn a_team_with_haproxy_grows_with_no_failed_request() {
-    grow("haproxy", HAPROXY, ">>/etc/haproxy/haproxy.cfg");
+    grow("haproxy", HAPROXY, ">>/etc/haproxy/haproxy.cfg", 4);
 }
 
 #[test]
 fn a_team_with_nginx_grows_with_no_failed_request() {
-    grow("nginx", NGINX, ">/etc/nginx/sites-enabled/default");
+    grow("nginx", NGINX, ">/etc/nginx/sites-enabled/default", 4);
+}
+
+#[test]
+#[ignore = "a measurement with twenty servers"]
+fn a_team_grows_to_twenty() {
+    grow("nginx", NGINX, ">/etc/nginx/sites-enabled/default", 20);
 }

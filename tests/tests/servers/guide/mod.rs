@@ -21,7 +21,7 @@ require('http').createServer(({ url }, response) => {
 const RELEASE: &str = "service = 'shop'\nexclude = ['.env*']\n[run]\ncommand = ['node', 'shop.js', '${port}']\n[ready]\nhttp = 'http://127.0.0.1:${port}/health'\n";
 
 /// Commands that ask before they change a server.
-const ASKING: [&str; 3] = ["group create", "server add", "server replace"];
+const ASKING: [&str; 4] = ["group create", "group convert", "server add", "server replace"];
 
 pub(crate) fn page(name: &str) -> String {
     std::fs::read_to_string(format!("{}/../docs/guide/{name}.md", env!("CARGO_MANIFEST_DIR")))

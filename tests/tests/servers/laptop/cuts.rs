@@ -120,7 +120,7 @@ fn a_connection_is_cut_in_the_upload_the_build_and_the_rollout_without_a_failed_
     serves("v3", "3");
 
     say(laptop, "baton group set web --min-healthy 10s", 0);
-    cut("v4", "has a permit", "now");
+    cut("v4", "updates the servers", "now");
     assert_has(&deploy(0).1, &["is under way already", "done: 2 of 2"]);
     serves("v4", "4");
     assert_none_failed(users);

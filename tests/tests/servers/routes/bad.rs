@@ -52,7 +52,7 @@ fn without_users_a_loop_a_refused_name_and_unserved_styles_reach_one_server() {
         ("host", "return answer(400)", "/ answers 400, and answered 200 before"),
         ("bare", "style = '/assets/a.css'", "the style sheet /assets/a.css answers 404"),
     ] {
-        let said = shop.deploy(version, change, "", 3);
+        let said = shop.deploy(version, change, "-o json", 3);
         assert!(
             said.contains(words)
                 && !(said.contains("web1 has a permit") && said.contains("web2 has a permit")),

@@ -114,6 +114,7 @@ impl UnitSupervisor {
             title,
             tree: &self.launcher.mountable(launch)?,
             writable: self.launcher.writable_mounts(launch),
+            carried: self.launcher.carried_lines(unit)?,
             former_directory: self.launcher.config.former_directory.as_deref(),
             run,
             user: &self.launcher.user().unwrap_or_default(),
@@ -175,6 +176,7 @@ impl UnitSupervisor {
             .chain(run.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         let text = match launch.container {
             Some(_) => container::variables(all),
+            None if self.launcher.config.converted.is_some() => unit_file::variables(all),
             None => unit_file::variables([("LANG", "C.UTF-8")].into_iter().chain(all)),
         };
         self.write_private(file, &text)

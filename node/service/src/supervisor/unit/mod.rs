@@ -12,7 +12,7 @@ mod release_files;
 mod slots;
 mod task;
 mod together;
-mod workers;
+pub(crate) mod workers;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -21,6 +21,7 @@ use std::time::Duration;
 use baton_protocol::agent::service::WorkerState;
 use baton_protocol::baton_toml::service::Run;
 use baton_protocol::failpoint::{self, Failpoint};
+use baton_protocol::fleet::once::Seat;
 use baton_protocol::id::ReleaseId;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
@@ -407,11 +408,16 @@ impl Supervisor for UnitSupervisor {
         self.empty_slot().await;
     }
 
-    async fn tend_workers(&mut self, launch: &Launch, is_in_use: bool) -> WorkerState {
+    async fn tend_workers(
+        &mut self,
+        launch: &Launch,
+        is_in_use: bool,
+        seat: Option<Seat>,
+    ) -> WorkerState {
         if let Err(error) = self.drop_old_stops().await {
             tracing::warn!(group = %self.launcher.group, %error, "a unit keeps the stop settings of the previous release");
         }
-        self.follow_with_workers(launch, is_in_use).await.unwrap_or_else(WorkerState::Failed)
+        self.follow_with_workers(launch, is_in_use, seat).await.unwrap_or_else(WorkerState::Failed)
     }
 
     fn renew_workers(&mut self) {

@@ -201,6 +201,7 @@ impl UnitSupervisor {
             title: String::new(),
             tree: &self.launcher.mountable(launch)?,
             writable: self.launcher.writable_mounts(launch),
+            carried: self.launcher.carried_lines(&unit)?,
             former_directory: self.launcher.config.former_directory.as_deref(),
             run: &launch.spec.run,
             user: &self.launcher.user().unwrap_or_default(),

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use baton_protocol::agent::service::WorkerState;
+use baton_protocol::fleet::once::Seat;
 use baton_protocol::id::RevisionId;
 
 use super::UnitSupervisor;
@@ -16,12 +17,16 @@ use crate::launch::Launch;
 use crate::offer::started_with;
 use crate::systemd::environment::Exports;
 use crate::systemd::{SystemdError, UNITS, UnitState, drop_in, environment, unit_file};
+use crate::worker_limits::once_lines;
 use baton_files::access::Access;
 use baton_host::config::UnitConfig;
 use baton_host::store::write_atomically;
 
 /// Name of the file with the release of the workers, in the directory of the first slot.
-const RECORD: &str = "workers";
+pub(crate) const RECORD: &str = "workers";
+
+/// Text of that file after a maintenance has stopped the workers.
+pub(crate) const HALTED: &str = "halted";
 
 /// Knowledge of one slot about the workers.
 #[derive(Default)]
@@ -32,6 +37,8 @@ pub(super) struct Workers {
     are_others_gone: bool,
     /// Id of the start that was seen last, by unit. A quick restart shows only in a new id.
     invocations: BTreeMap<String, String>,
+    /// Seat under which the workers with `once` were started.
+    started_under: Option<Seat>,
 }
 
 impl Workers {
@@ -46,10 +53,11 @@ impl UnitSupervisor {
         &mut self,
         launch: &Launch,
         is_in_use: bool,
+        seat: Option<Seat>,
     ) -> Result<WorkerState, String> {
         let (units, group) = (self.worker_units(launch), self.launcher.group.as_str());
         // A unit that has restarted with the service must keep running, as a worker must.
-        let watched =
+        let mut watched =
             Vec::from_iter(units.iter().cloned().chain(self.launcher.config.together_units()));
         if !is_in_use {
             self.workers.invocations.clear();
@@ -60,8 +68,9 @@ impl UnitSupervisor {
             });
         }
         let record = self.dir.with_file_name(group).join(RECORD);
-        let is_recorded =
-            std::fs::read_to_string(&record).is_ok_and(|it| it == self.workers_record(launch));
+        let recorded = std::fs::read_to_string(&record).unwrap_or_default();
+        let (is_recorded, once) =
+            (recorded == self.workers_record(launch), self.once_units(launch));
         // An adoption restarts nothing, and the slot gets its link with the first deployment.
         let is_deployed = || self.launcher.store.current_link(&self.launcher.link()).exists();
         if self.workers.is_due || (!is_recorded && is_deployed()) {
@@ -69,8 +78,50 @@ impl UnitSupervisor {
             if !units.is_empty() {
                 return Ok(WorkerState::Replacing);
             }
+        } else if recorded == HALTED {
+            self.restart_workers(&units, &once).await.map_err(|error| error.to_string())?;
+            self.workers = Workers::default();
+            std::fs::remove_file(&record).map_err(failed_at(&record))?;
         }
-        self.worker_state(&watched).await.map_err(|it| it.to_string())
+        let state = async {
+            self.workers.are_others_gone =
+                self.workers.are_others_gone || self.remove_others(&watched).await?;
+            if seat.is_none() {
+                watched.retain(|unit| !once.contains(unit));
+            } else if self.workers.started_under != seat && !once.is_empty() {
+                self.start_once(&once, seat).await?;
+                return Ok(WorkerState::Replacing);
+            }
+            self.worker_state(&watched).await
+        };
+        state.await.map_err(|error: SystemdError| error.to_string())
+    }
+
+    fn once_units(&self, launch: &Launch) -> Vec<UnitConfig> {
+        let named = self.worker_units(launch).into_iter().zip(launch.spec.workers.keys());
+        named
+            .filter(|(_, name)| !self.has_drop_in() && launch.spec.once.contains(name))
+            .map(|(unit, _)| unit)
+            .collect()
+    }
+
+    /// Starts the workers with `once`, unless one of the previous release still runs, perhaps under another name.
+    async fn start_once(
+        &mut self,
+        units: &[UnitConfig],
+        seat: Option<Seat>,
+    ) -> Result<(), SystemdError> {
+        for unit in units {
+            if !self.workers.are_others_gone || self.systemd.has_job(&unit.name).await? {
+                return Ok(());
+            }
+        }
+        for unit in units {
+            self.workers.invocations.remove(&unit.name);
+            self.systemd.start(&unit.name).await?;
+        }
+        self.workers.started_under = seat;
+        Ok(())
     }
 
     /// Returns the text of the record for the service that runs: its release, and the revision of its settings if it has any.
@@ -107,7 +158,7 @@ impl UnitSupervisor {
         } else {
             self.write_workers(launch, units).await?
         }
-        self.restart_workers(units).await.map_err(|it| it.to_string())?;
+        self.restart_workers(units, &self.once_units(launch)).await.map_err(|it| it.to_string())?;
         self.workers = Workers::default();
         write_atomically(record, self.workers_record(launch).as_bytes())
             .map_err(|it| it.to_string())
@@ -148,14 +199,20 @@ impl UnitSupervisor {
                 variables: &format!("variables-{name}"),
             };
             self.stop_other_container(unit, process.container).await?;
-            let text = self.with_old_stop(unit, self.unit_text(launch, &process)?).await?;
+            let mut text = self.unit_text(launch, &process)?;
+            text.extend(launch.spec.once.contains(name).then(|| once_lines(&self.launcher.group)));
+            let text = self.with_old_stop(unit, text).await?;
             unit_file::put(unit, &text).map_err(failed_at(&unit_file::path(unit)))?;
         }
         Ok(())
     }
 
-    /// Orders the restart of these workers. A worker may take minutes to finish its job.
-    async fn restart_workers(&mut self, units: &[UnitConfig]) -> Result<(), SystemdError> {
+    /// Orders the restart of these workers, and only the stop of those with `once`. A worker may take minutes to finish its job.
+    async fn restart_workers(
+        &mut self,
+        units: &[UnitConfig],
+        once: &[UnitConfig],
+    ) -> Result<(), SystemdError> {
         // systemd could start a crashing worker from its new file, and the restart would then interrupt the first job.
         for unit in units {
             let state = self.systemd.state(&unit.name).await?;
@@ -168,7 +225,10 @@ impl UnitSupervisor {
             self.systemd.reload().await?;
         }
         for unit in units {
-            self.systemd.restart(&unit.name).await?;
+            match once.contains(unit) {
+                true => self.systemd.order_stop(&unit.name).await?,
+                false => self.systemd.restart(&unit.name).await?,
+            }
         }
         Ok(())
     }
@@ -197,8 +257,6 @@ impl UnitSupervisor {
     }
 
     async fn worker_state(&mut self, units: &[UnitConfig]) -> Result<WorkerState, SystemdError> {
-        self.workers.are_others_gone =
-            self.workers.are_others_gone || self.remove_others(units).await?;
         let mut state = if self.workers.are_others_gone {
             WorkerState::Running
         } else {

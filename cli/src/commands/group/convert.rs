@@ -1,0 +1,157 @@
+//! `baton group convert`: replaces the adopted units of a group by units that baton writes.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_files::runnable::SERVICE_FILE;
+use baton_protocol::level::Level;
+use baton_provision::conversion::{Proposal, Target, keys};
+use serde_json::json;
+
+use crate::maintenance::turns::Turns;
+use crate::options::group::GroupArgument;
+use crate::options::shared::Shared;
+use crate::provision::conversion;
+use crate::provision::preparation::{self, Yes};
+use crate::ssh::mesh::{Mesh, Step};
+use crate::terminal::output::{done, printable, tell_line};
+
+/// Let baton write the units of an adopted service, so that a second port, blue-green, runtimes and the workers of baton.toml work.
+///
+/// The command proposes [run] from your unit, names what it cannot carry over, and asks once. Then each server restarts in its turn, with the same release,
+/// user, variables and data. It needs ssh and sudo on each server.
+///
+/// Example:  baton group convert web
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    group: GroupArgument,
+    /// Return to your own units.
+    #[arg(long)]
+    back: bool,
+    /// Only show the keys and the changes.
+    #[arg(long)]
+    dry_run: bool,
+    /// Make the changes without asking.
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub async fn run(shared: &Shared, Arguments { group, back, dry_run, yes }: Arguments) -> Outcome {
+    let (mesh, target) = (Mesh::of(shared)?, if back { Target::Adopted } else { Target::Written });
+    let status = mesh.status().await?;
+    let group = group.option().among(&status.groups)?;
+    if status.level.as_ref().is_none_or(|level| Level(level.mesh) < Level::SIXTH) {
+        return Err(Failed::refused(
+            "a conversion needs level 6. Once all servers have this version of baton: baton level raise",
+        ));
+    }
+    if status.group(&group).and_then(|view| view.rollout).is_some_and(|state| !state.is_over()) {
+        return Err(Failed {
+            exit: Exit::Conflict,
+            message: format!(
+                "a rollout of {group} is under way: baton rollout show -g {group} --wait"
+            ),
+        });
+    }
+    let (mut turns, mut logins) = (Turns::of(&mesh, &status, &group).await?, Vec::new());
+    for server in &turns.left {
+        logins.push(preparation::enter(shared, server).await?);
+    }
+    let steps =
+        logins.iter().map(|login| (login.clone(), Step::ProposeConversion(group.clone(), target)));
+    let proposals: Vec<Proposal> =
+        preparation::on_all(steps.collect(), "Nothing was changed").await?;
+    let mut plans = Vec::from_iter(
+        turns.left.iter().cloned().zip(proposals.iter().map(|proposal| proposal.shown.clone())),
+    );
+    let Proposal { keys, port, .. } = proposals
+        .first()
+        .cloned()
+        .ok_or_else(|| Failed::refused(format!("{group} has no server")))?;
+    for ((_, plan), other) in
+        plans.iter_mut().zip(&proposals).filter(|(_, other)| other.keys != keys && !back)
+    {
+        plan.notes.push(format!("the units differ, which ends with the first release that has [run]. There they are:\n{}", other.keys));
+    }
+    let service = status.group(&group).and_then(|view| view.service.as_deref());
+    let is_delicate = !back && keys::may_have_secret(&keys);
+    if is_delicate {
+        tell_line(
+            "warning: a command may have a secret, so baton.toml stays as it is. Add the keys yourself, and give a secret by baton env set",
+        );
+    }
+    let file = project_file(service)
+        .filter(|_| !back && !is_delicate)
+        .and_then(|text| keys::added_to(&text, &keys, &port));
+    if !back {
+        let heading = if file.is_some() {
+            "baton.toml gets ${port} in its probe, and these keys:"
+        } else {
+            "keys for baton.toml, whose probe must use ${port}:"
+        };
+        tell_line(&printable(&format!("{heading}\n\n{keys}")));
+    }
+    Yes::plain(yes || dry_run).agreement(None).ask(&plans)?;
+
+    let mut servers =
+        BTreeMap::from_iter(turns.left.iter().cloned().zip(logins.into_iter().zip(proposals)));
+    let is_unfinished = |server: &String| {
+        status
+            .maintenance
+            .iter()
+            .any(|open| open.node == *server && open.work == conversion::work(&group))
+    };
+    servers.retain(|server, (_, proposal)| {
+        !proposal.shown.changes.is_empty() || is_unfinished(server)
+    });
+    turns.left.retain(|server| servers.contains_key(server));
+    let result =
+        json!({"group": group, "changed": !servers.is_empty() || file.is_some(), "keys": keys});
+    if dry_run {
+        done(shared.output, result, "nothing was changed");
+        return Ok(Exit::Done);
+    }
+    let units = if back { "your own units" } else { "baton's units" };
+    turns
+        .take(shared, |server| {
+            let (found, group, server) = (servers.remove(server), group.clone(), server.to_owned());
+            async move {
+                let (login, proposal) =
+                    found.ok_or_else(|| Failed::error(format!("{server} has had its turn")))?;
+                login
+                    .take::<()>(Step::Convert(group, target, Box::new(proposal)))
+                    .await
+                    .map_err(|failed| without_progress(&server, failed))?;
+                Ok(format!("serves from {units}"))
+            }
+        })
+        .await?;
+    if let Some(text) = &file {
+        baton_files::file::replace(Path::new(SERVICE_FILE), text)
+            .map_err(|error| Failed::error(format!("{SERVICE_FILE}: {error}")))?;
+    }
+    let next = if file.is_some() {
+        ". Commit baton.toml, and deploy it before you add a second port"
+    } else {
+        ""
+    };
+    done(shared.output, result, &format!("done: {group} runs in {units}{next}"));
+    Ok(Exit::Done)
+}
+
+/// Returns the text of the `baton.toml` in this directory, unless that is the project of another service.
+fn project_file(service: Option<&str>) -> Option<String> {
+    let text = std::fs::read_to_string(SERVICE_FILE).ok()?;
+    let table: toml::Table = text.parse().ok()?;
+    table.get("service").is_none_or(|named| named.as_str() == service).then_some(text)
+}
+
+/// Drops the lines about the permit that stand before a server's error.
+fn without_progress(server: &str, failed: Failed) -> Failed {
+    match failed.message.split_once("\nbaton: ") {
+        Some((_, cause)) => Failed { message: format!("{server}: {cause}"), exit: failed.exit },
+        None => failed,
+    }
+}

@@ -1,0 +1,132 @@
+//! `baton group maintenance` and `baton group freeze`: suspend a whole group until a person ends that.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use baton_api::caller::person;
+use baton_api::exit::{Exit, Failed, Outcome};
+use baton_api::request::SuspensionRequest;
+use baton_api::view::Lag;
+use baton_protocol::fleet::suspension::SuspensionKind;
+use baton_protocol::id::GroupName;
+use serde_json::json;
+
+use crate::options::group::GroupArgument;
+use crate::options::shared::Shared;
+use crate::provision::settings::{LOOK_EVERY, view_of};
+use crate::terminal::output::{done, tell_line};
+
+/// Longest wait for workers, jobs and connections, and the shorter one for a server that does not answer.
+const FOLLOWED_WITHIN: Duration = Duration::from_secs(600);
+const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+
+/// Time after which the command says what it waits for.
+const NAMED_AFTER: Duration = Duration::from_secs(5);
+
+/// Characters of a reason.
+const REASON_CHARS_MAX: usize = 200;
+
+/// Arguments of both commands.
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    group: GroupArgument,
+    /// Begin now. baton status shows this reason and your name; the site's users see neither.
+    #[arg(long, required_unless_present = "end", value_parser = parse_reason)]
+    reason: Option<String>,
+    /// End it.
+    #[arg(long, conflicts_with = "reason")]
+    end: bool,
+}
+
+fn parse_reason(text: &str) -> Result<String, String> {
+    let line = Vec::from_iter(text.split_whitespace()).join(" ");
+    Some(line)
+        .filter(|line| (1..=REASON_CHARS_MAX).contains(&line.chars().count()))
+        .ok_or_else(|| format!("write a reason of 1 to {REASON_CHARS_MAX} characters"))
+}
+
+pub async fn run(
+    shared: &Shared,
+    kind: SuspensionKind,
+    Arguments { group, reason, end }: Arguments,
+) -> Outcome {
+    let (group, name) = (group.option().resolve(&shared.client()).await?, kind.name());
+    let earlier = view_of(shared, &group).await?.suspensions.remove(&kind);
+    let changed = earlier.as_ref().map(|earlier| &earlier.reason) != reason.as_ref();
+    // Also without a change, because this server's log may be old.
+    shared.client().suspend(&group, &SuspensionRequest { kind, reason, person: person() }).await?;
+    if let Some(earlier) = earlier.filter(|earlier| earlier.person != person()) {
+        tell_line(&format!(
+            "warning: this was the {name} of {}: {}",
+            earlier.person, earlier.reason
+        ));
+    }
+    if kind == SuspensionKind::Maintenance {
+        await_servers(shared, &group, end).await?;
+    }
+    let ending = format!("To end it: baton group {name} {group} --end");
+    let words = match (kind, end) {
+        (_, true) if !changed => format!("{group} had no {name} to end"),
+        (SuspensionKind::Maintenance, true) => format!(
+            "the maintenance of {group} has ended: users get the site, and workers and jobs start again"
+        ),
+        (SuspensionKind::Freeze, true) => format!("the freeze of {group} has ended"),
+        (SuspensionKind::Maintenance, false) => {
+            format!("{group} is in maintenance: users get 503, and no worker or job runs. {ending}")
+        }
+        (SuspensionKind::Freeze, false) => {
+            format!("{group} is frozen, and takes no new release. {ending}")
+        }
+    };
+    done(shared.output, json!({"group": group, name: !end, "changed": changed}), &words);
+    Ok(Exit::Done)
+}
+
+/// Waits until each server and each balancer has followed.
+async fn await_servers(shared: &Shared, group: &GroupName, ends: bool) -> Result<(), Failed> {
+    let (began, mut told) = (Instant::now(), BTreeSet::new());
+    loop {
+        let view = view_of(shared, group).await.ok().filter(|view| view.serving.is_some());
+        if view.as_ref().is_some_and(|view| view.maintenance().is_some() == ends) {
+            return Err(Failed {
+                exit: Exit::Conflict,
+                message: format!(
+                    "someone has changed the maintenance of {group} meanwhile: baton audit"
+                ),
+            });
+        }
+        let lags = view.map_or_else(
+            || [(Lag::Silent, vec!["the leader".to_owned()])].into(),
+            |view| view.lags,
+        );
+        let words =
+            Vec::from_iter(lags.iter().map(|(lag, servers)| lag.in_words(group.as_str(), servers)));
+        let is_in_vain = |lag: &Lag| {
+            lag.is_lasting()
+                || began.elapsed()
+                    > if *lag == Lag::Silent { ANSWERS_WITHIN } else { FOLLOWED_WITHIN }
+        };
+        if lags.is_empty() {
+            return Ok(());
+        }
+        if lags.keys().all(is_in_vain) {
+            let state = if ends { "is no longer" } else { "is" };
+            return Err(Failed {
+                exit: Exit::Paused,
+                message: format!(
+                    "{group} {state} in maintenance, but:\n{}\nTo check again, repeat this command",
+                    words.join("\n")
+                ),
+            });
+        }
+        for (_, line) in lags
+            .keys()
+            .zip(&words)
+            .filter(|(lag, _)| began.elapsed() > NAMED_AFTER && told.insert(**lag))
+        {
+            tell_line(line);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}

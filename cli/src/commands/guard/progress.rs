@@ -1,0 +1,72 @@
+//! Servers on which `baton guard --all` has succeeded. The laptop keeps them until all are done, so that a repeat goes on from there.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use baton_api::exit::Failed;
+use baton_files::access::Access;
+use serde::{Deserialize, Serialize};
+
+use crate::laptop::projects;
+
+/// Age from which the same command is a new wish, and no repeat.
+const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// State of one server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Turn {
+    /// The work was ordered during the boot with this id.
+    Begun(String),
+    Done,
+}
+
+/// Record of one command.
+pub struct Progress {
+    file: PathBuf,
+    pub servers: BTreeMap<String, Turn>,
+}
+
+impl Progress {
+    /// Opens the record of the command that this text stands for. Only its hash is stored, because a command may have a secret.
+    pub fn of(identity: &str) -> Result<Self, Failed> {
+        let file = projects::path()
+            .ok_or_else(|| Failed::refused("baton needs HOME to note which servers are done"))?;
+        let file = file.with_file_name(format!(
+            "guard-{:.16}.json",
+            blake3::hash(identity.as_bytes()).to_hex()
+        ));
+        let age = file
+            .metadata()
+            .and_then(|found| found.modified())
+            .map(|at| at.elapsed().unwrap_or_default());
+        let mut progress = Self { file, servers: BTreeMap::new() };
+        if age.is_ok_and(|age| age < KEPT_FOR) {
+            let text = std::fs::read(&progress.file).map_err(|error| progress.failure(&error))?;
+            progress.servers =
+                serde_json::from_slice(&text).map_err(|error| progress.failure(&error))?;
+        }
+        Ok(progress)
+    }
+
+    pub fn note(&mut self, server: &str, turn: Turn) -> Result<(), Failed> {
+        self.servers.insert(server.to_owned(), turn);
+        let text = serde_json::json!(self.servers).to_string();
+        Access::Private
+            .directory(self.file.with_file_name(""))
+            .and_then(|()| baton_files::file::replace(&self.file, &text))
+            .map_err(|error| self.failure(&error))
+    }
+
+    pub fn end(&self) -> Result<(), Failed> {
+        if self.file.exists() {
+            std::fs::remove_file(&self.file).map_err(|error| self.failure(&error))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn failure(&self, error: &dyn std::error::Error) -> Failed {
+        Failed::error(format!("{}: {error}", self.file.display()))
+    }
+}

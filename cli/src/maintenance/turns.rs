@@ -1,0 +1,91 @@
+//! Work on each server of a group in turn. Each server asks for its own permit, so the mesh keeps the cap; this only decides who may ask.
+
+use std::time::Instant;
+
+use baton_api::exit::Failed;
+use baton_api::view::{by_name, named, span};
+use baton_protocol::id::GroupName;
+use tokio::task::JoinSet;
+
+use crate::options::shared::Shared;
+use crate::ssh::mesh::Mesh;
+use crate::terminal::output::printable;
+
+/// Servers that are still to take their turn.
+pub struct Turns {
+    pub left: Vec<String>,
+    /// Number of all servers, with those that an earlier command has finished.
+    pub total: usize,
+    at_once: usize,
+}
+
+impl Turns {
+    /// Returns all servers of a group. One that is out of service comes first, because it uses up the cap.
+    pub async fn of(
+        mesh: &Mesh,
+        status: &baton_api::view::Status,
+        group: &GroupName,
+    ) -> Result<Self, Failed> {
+        let view = status.group(group).ok_or_else(|| {
+            Failed::refused(format!("there is no group {group}; to list them: baton group list"))
+        })?;
+        let nodes = mesh.nodes().await?.into_iter().filter(|node| node.groups.contains(&view.name));
+        let mut left = Vec::from_iter(nodes.map(|node| node.name));
+        left.sort_by(|a, b| by_name(a, b));
+        left.sort_by_key(|name| !view.unavailable.contains_key(name));
+        Ok(Self {
+            total: left.len(),
+            left,
+            at_once: view.limit.map_or(1, |limit| limit.max(1) as usize),
+        })
+    }
+
+    /// Lets the first server work alone, and then as many as the cap allows. After a failure, none begins. `work` gives the words for its end.
+    pub async fn take<F>(
+        self,
+        shared: &Shared,
+        mut work: impl FnMut(&str) -> F,
+    ) -> Result<(), Failed>
+    where
+        F: Future<Output = Result<String, Failed>> + Send + 'static,
+    {
+        let (mut done, mut left) = (self.total - self.left.len(), self.left.into_iter());
+        let (mut running, mut failures, mut room) = (JoinSet::new(), Vec::new(), 1_usize);
+        loop {
+            for server in
+                left.by_ref().take(if failures.is_empty() { room - running.len() } else { 0 })
+            {
+                let (work, began) = (work(&server), Instant::now());
+                running.spawn(async move { Ok((work.await?, server, began.elapsed())) });
+            }
+            let Some(ended) = running.join_next().await else { break };
+            match ended.unwrap_or_else(|error| Err(Failed::error(error))) {
+                Ok((words, server, taken)) => {
+                    (done, room) = (done + 1, self.at_once);
+                    let rest = taken.as_secs() * (self.total - done).div_ceil(room) as u64;
+                    let rest = (rest > 0 && failures.is_empty())
+                        .then(|| format!(", about {} left", span(rest)));
+                    shared.tell(|| {
+                        format!(
+                            "{server} {words}: {done} of {}{}",
+                            self.total,
+                            rest.unwrap_or_default()
+                        )
+                    });
+                }
+                Err(failed) => failures.push(failed),
+            }
+        }
+        let Some(exit) = failures.first().map(|failed| failed.exit) else { return Ok(()) };
+        let untouched = Some(Vec::from_iter(left))
+            .filter(|left| !left.is_empty())
+            .map(|left| format!(", before {}", named(&left)));
+        let causes = Vec::from_iter(failures.into_iter().map(|failed| failed.message)).join("\n");
+        let message = format!(
+            "stopped at {done} of {}{}. To go on from there, mend this and repeat the command:\n{causes}",
+            self.total,
+            untouched.unwrap_or_default()
+        );
+        Err(Failed { exit, message: printable(&message).into_owned() })
+    }
+}

@@ -1,0 +1,102 @@
+//! Turns of a rollout, for a log that people read: servers that arrive together share one line, with the count and the time left.
+
+use std::collections::BTreeSet;
+
+use baton_api::view::{RolloutNode, RolloutState, RolloutView, named, span};
+use baton_protocol::fleet::switch::SwitchStep;
+
+/// Lines about turns in one pass over a large group.
+const LINES_MAX: usize = 10;
+
+/// Arrivals that were printed.
+#[derive(Default)]
+pub struct Turns {
+    /// Words for the present pass over the servers, such as "in service on v2".
+    goal: String,
+    told: BTreeSet<String>,
+}
+
+impl Turns {
+    /// Returns the line for the servers that have arrived, once a turn is complete.
+    pub fn line(&mut self, view: &RolloutView) -> Option<String> {
+        let target = if view.back { view.previous.as_ref()? } else { &view.version };
+        let goal =
+            format!("{} {target}", if view.prepares() { "ready with" } else { "in service on" });
+        let has_arrived = |node: &&RolloutNode| match view.prepares() {
+            true => node.prepared,
+            false => {
+                node.permit.is_none()
+                    && node.version.as_ref() == Some(target)
+                    && view.switch != Some(SwitchStep::Overlapping)
+            }
+        };
+        let arrived = Vec::from_iter(view.nodes.iter().filter(has_arrived));
+        if std::mem::replace(&mut self.goal, goal.clone()) != goal {
+            // On the way back, those have never left.
+            self.told =
+                arrived.iter().filter(|_| view.back).map(|node| node.name.clone()).collect();
+        }
+        // The log only says that a server was ready once. Without a condition, the leader has not answered.
+        let is_ready = |node: &RolloutNode| {
+            node.ready_in.is_some() || node.condition.is_none() || view.switch.is_some()
+        };
+        let new = Vec::from_iter(
+            arrived
+                .iter()
+                .filter(|node| is_ready(node) && !self.told.contains(&node.name))
+                .map(|node| node.name.clone()),
+        );
+        let total =
+            if view.previous.is_none() && !view.restart { view.nodes.len() } else { view.total };
+        let count = (self.told.len() + new.len()).min(total);
+        let goes_on = matches!(view.phase, RolloutState::Forward | RolloutState::RollingBack)
+            && view.soak_left_seconds.is_none()
+            && count < total;
+        let turn = total.div_ceil(LINES_MAX).max(view.limit.unwrap_or(1) as usize);
+        if new.is_empty() || (goes_on && !self.told.is_empty() && new.len() < turn) {
+            return None;
+        }
+        let left = view
+            .seconds_left
+            .filter(|_| goes_on)
+            .map(|left| format!(", about {} left", span(left)));
+        self.told.extend(new.clone());
+        Some(format!("{} {goal}: {count} of {total}{}", named(&new), left.unwrap_or_default()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn view(new: usize, back: bool) -> RolloutView {
+        let node = |number| json!({"name": format!("web{number}"), "standing": baton_protocol::fleet::group::Standing::Counted, "version": if number <= new { "v2" } else { "v1" }});
+        let view = json!({
+            "id": "r1", "group": "web", "version": "v2", "previous": "v1", "phase": if back { "rolling-back" } else { "forward" }, "back": back, "over": false,
+            "stage": 1, "stages": 1, "total": 20, "arrived": new, "limit": 2, "permits": 0, "seconds_left": 40, "nodes": Vec::from_iter((1..=20).map(node)),
+        });
+        serde_json::from_value(view).unwrap()
+    }
+
+    #[test]
+    fn twenty_servers_take_a_line_for_each_turn() {
+        let mut turns = Turns::default();
+        let lines = Vec::from_iter((0..=20).filter_map(|new| turns.line(&view(new, false))));
+        assert_eq!(lines.len(), 11);
+        assert!(
+            lines[3].starts_with("web6, web7 in service on v2: 7 of 20, about 40"),
+            "{lines:?}"
+        );
+        assert_eq!(lines[10], "web20 in service on v2: 20 of 20");
+    }
+
+    #[test]
+    fn the_way_back_names_no_server_that_was_untouched() {
+        let mut turns = Turns::default();
+        let lines =
+            Vec::from_iter([2, 1, 0].into_iter().filter_map(|new| turns.line(&view(new, true))));
+        assert_eq!(lines, ["web1, web2 in service on v1: 20 of 20"]);
+    }
+}

@@ -1,0 +1,18 @@
+//! Rule Once: a worker with `once` never runs on two hosts.
+
+use super::Judge;
+use crate::engine::event::Host;
+use crate::host::simulated_host::SimulatedHost;
+
+impl Judge {
+    /// Checks the start of the worker on `host`.
+    pub(crate) fn once_starts(&mut self, hosts: &[SimulatedHost], host: Host) {
+        if let Some(other) =
+            (0..hosts.len()).find(|other| *other != host && hosts[*other].once.is_running)
+        {
+            self.fail(&format!(
+                "rule Once: host {host} starts the worker while host {other} runs it"
+            ));
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Maintenance and freeze of a whole group, and the place of its workers with `once`.
+
+use std::collections::BTreeMap;
+
+use baton_protocol::coordinator::evidence::Evidence;
+use baton_protocol::coordinator::once::{Placement, Seating};
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::group::Group;
+use baton_protocol::fleet::suspension::{SiteClosure, SuspensionKind};
+use baton_protocol::id::GroupName;
+use baton_protocol::time::Instant;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{by_name, named};
+
+/// Maintenance or freeze in force.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SuspensionView {
+    /// Person who has given the reason.
+    pub person: String,
+    /// Reason.
+    pub reason: String,
+    /// Beginning, in seconds since 1970.
+    pub since: u64,
+}
+
+/// Way in which a server differs from the beginning or the end of its group's maintenance.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum Lag {
+    /// The server does not answer.
+    Silent,
+    /// Its workers have not stopped.
+    Workers,
+    /// A job runs there.
+    Job,
+    /// Its balancer does not show the page yet.
+    Page,
+    /// Its balancer has connections from before.
+    Connections,
+    /// Its balancer has a site that baton cannot close.
+    OwnSite,
+    /// Users come to it through no site of baton.
+    NoSite,
+    /// The maintenance has ended, but not there yet.
+    Halted,
+}
+
+/// Place of the workers with `once`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct OnceView {
+    /// Server that alone may run them.
+    pub server: Option<String>,
+    /// State.
+    pub placement: Placement,
+}
+
+impl super::GroupView {
+    /// Returns the maintenance of the whole group.
+    pub fn maintenance(&self) -> Option<&SuspensionView> {
+        self.suspensions.get(&SuspensionKind::Maintenance)
+    }
+}
+
+impl Lag {
+    /// Whether waiting does not help.
+    pub fn is_lasting(self) -> bool {
+        matches!(self, Self::OwnSite | Self::NoSite)
+    }
+
+    /// Describes the lag of these servers.
+    pub fn in_words(self, group: &str, servers: &[String]) -> String {
+        let servers = named(servers);
+        match self {
+            Self::Silent => format!("no answer from {servers}, where workers and sites may be as before"),
+            Self::Workers => format!("workers still run on {servers}"),
+            Self::Job => format!("a job still runs on {servers}"),
+            Self::Page => format!("the balancer on {servers} does not show the page yet"),
+            Self::Connections => format!("the balancer on {servers} still has connections from before. If they are WebSockets, end them: baton restart -g {group}"),
+            Self::OwnSite => format!("users still reach the service through your own site on {servers}. Close it yourself, or beside nginx: baton lb nginx -g {group} --sites --apply"),
+            Self::NoSite => "users still reach the service, because they come through no site that baton can close. Close their way yourself".to_owned(),
+            Self::Halted => format!("the maintenance has not ended yet on {servers}"),
+        }
+    }
+}
+
+pub(super) fn suspensions(group: &Group) -> BTreeMap<SuspensionKind, SuspensionView> {
+    let all = group.settings.suspensions.iter();
+    all.map(|(kind, one)| {
+        (
+            *kind,
+            SuspensionView {
+                person: one.person.clone(),
+                reason: one.reason.clone(),
+                since: one.since.0,
+            },
+        )
+    })
+    .collect()
+}
+
+pub(super) fn once(
+    now: Instant,
+    fleet: &Fleet,
+    evidence: &Evidence,
+    group: (&GroupName, &Group),
+) -> Option<OnceView> {
+    let placement = Seating::of(now, fleet, evidence, group).placement()?;
+    Some(OnceView { server: group.1.settings.seat.map(|seat| fleet.called(seat.node)), placement })
+}
+
+pub(super) fn lags(
+    now: Instant,
+    fleet: &Fleet,
+    evidence: &Evidence,
+    (name, group): (&GroupName, &Group),
+) -> BTreeMap<Lag, Vec<String>> {
+    let wanted = group.maintenance().map(|suspension| suspension.id);
+    let mut found = Vec::new();
+    for node in group
+        .members
+        .keys()
+        .chain(&group.watchers)
+        .copied()
+        .chain(group.settings.seat.map(|seat| seat.node))
+    {
+        let Some(report) = evidence.fresh(now, fleet, node) else {
+            let was_closed =
+                evidence.last_report(node).is_some_and(|report| report.closures.contains_key(name));
+            found.extend((wanted.is_some() || was_closed).then_some((Lag::Silent, node)));
+            continue;
+        };
+        let (halted, closure) = (
+            report.workers.get(name).and_then(|order| order.maintenance),
+            report.closures.get(name),
+        );
+        if wanted.is_none() {
+            found.extend((halted.is_some() || closure.is_some()).then_some((Lag::Halted, node)));
+            continue;
+        }
+        let member = group.members.get(&node);
+        found.extend(member.filter(|_| halted != wanted).map(|_| (Lag::Workers, node)));
+        let has_page =
+            group.is_watched() || (group.closes_on_servers() && !report.old_sites.contains(name));
+        found.extend(
+            member
+                .and_then(|member| member.ports.service)
+                .filter(|_| !has_page)
+                .map(|_| (Lag::NoSite, node)),
+        );
+        let of_site = match closure.filter(|(id, _)| Some(*id) == wanted) {
+            None => group.watchers.contains(&node).then_some(Lag::Page),
+            Some((_, SiteClosure::Incomplete)) => Some(Lag::OwnSite),
+            Some((_, SiteClosure::Draining)) => Some(Lag::Connections),
+            Some((_, SiteClosure::Closed)) => None,
+        };
+        found.extend(of_site.map(|lag| (lag, node)));
+    }
+    found.extend(
+        fleet
+            .open_runs()
+            .filter(|(id, _)| wanted.is_some() && id.group == *name)
+            .map(|(_, run)| (Lag::Job, run.node)),
+    );
+    let mut lags = BTreeMap::<_, Vec<_>>::new();
+    found.into_iter().for_each(|(lag, node)| lags.entry(lag).or_default().push(fleet.called(node)));
+    for servers in lags.values_mut() {
+        servers.sort_by(|a, b| by_name(a, b));
+        servers.dedup();
+    }
+    lags
+}

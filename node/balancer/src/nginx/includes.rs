@@ -1,0 +1,61 @@
+//! Edits that give a person's site baton's small includes: the log for the error guard, the cookie for canaries, and the page of a maintenance.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+
+use super::files::is_batons;
+use super::syntax::{Directive, Texts};
+
+/// Change of one line.
+pub(super) enum Edit<'a> {
+    /// Adds lines after this one, or at the beginning of its block.
+    Add(&'a Directive<'a>, String),
+    Replace(&'a Directive<'a>, String),
+}
+
+/// Writes the edit as advice.
+impl fmt::Display for Edit<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Add(line, new) => write!(f, "after {line}, add:  {new}"),
+            Self::Replace(line, new) => write!(f, "replace {line} by:  {new}"),
+        }
+    }
+}
+
+/// Returns the files that these edits change, with their new texts.
+pub(super) fn edited(texts: &Texts, edits: &[Edit<'_>]) -> Vec<(PathBuf, String)> {
+    let edit_file = |(file, old): &(PathBuf, String)| {
+        // Many blocks may ask for the same edit.
+        let mut changes = BTreeMap::new();
+        for edit @ (Edit::Add(line, new) | Edit::Replace(line, new)) in edits {
+            match edit {
+                _ if line.file != file => None,
+                Edit::Add(..) => {
+                    changes.insert((line.span.end, separator(old, line) + new), line.span.end)
+                }
+                Edit::Replace(..) => changes.insert((line.span.start, new.clone()), line.span.end),
+            };
+        }
+        let mut text = old.clone();
+        changes.iter().rev().for_each(|((start, new), end)| text.replace_range(start..end, new));
+        (!changes.is_empty()).then(|| (file.clone(), text))
+    };
+    texts.iter().filter(|(file, _)| !is_batons(file)).filter_map(edit_file).collect()
+}
+
+/// Returns the white space before a new line, in the style of its neighbour.
+fn separator(text: &str, line: &Directive<'_>) -> String {
+    let neighbour = line.block.first().filter(|inner| inner.file == line.file).unwrap_or(line);
+    let before = text
+        .get(..neighbour.span.start)
+        .unwrap_or_default()
+        .rsplit('\n')
+        .next()
+        .unwrap_or_default();
+    match before.trim().is_empty() {
+        true => format!("{}{before}", if text.contains("\r\n") { "\r\n" } else { "\n" }),
+        false => " ".to_owned(),
+    }
+}

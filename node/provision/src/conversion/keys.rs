@@ -1,0 +1,58 @@
+//! Keys of `baton.toml` that take the place of the units.
+
+use baton_service::conversion::{Conversion, FormerUnit};
+use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, value};
+
+use super::command::with_placeholder;
+
+/// Number of the signal that `baton.toml` need not name.
+const SIGTERM: i32 = 15;
+
+/// Returns the text of the sections `[run]` and `[[worker]]`.
+pub(super) fn of(conversion: &Conversion) -> String {
+    let mut file = DocumentMut::new();
+    file.insert("run", table(None, &conversion.service).into());
+    let workers = conversion.workers.iter().map(|(name, unit)| table(Some(name.as_str()), unit));
+    file.insert("worker", ArrayOfTables::from_iter(workers).into());
+    file.to_string()
+}
+
+fn table(name: Option<&str>, unit: &FormerUnit) -> Table {
+    let keys = [
+        ("name", name.map(value)),
+        ("command", Some(value(Array::from_iter(&unit.command)))),
+        ("env", (!unit.env.is_empty()).then(|| value(InlineTable::from_iter(&unit.env)))),
+        ("stop_signal", (unit.stop_signal != SIGTERM).then(|| value(i64::from(unit.stop_signal)))),
+        ("stop_timeout", Some(value(format!("{}s", unit.stop_seconds)))),
+    ];
+    keys.into_iter().filter_map(|(key, item)| Some((key, item?))).collect()
+}
+
+/// Returns a project's file with these `keys`, and with `${port}` in its probe; `None` if it has such keys already, or is no TOML.
+pub fn added_to(text: &str, keys: &str, port: &str) -> Option<String> {
+    let mut file: DocumentMut = text.parse().ok()?;
+    if ["run", "worker", "container", "files"].iter().any(|key| file.contains_key(key)) {
+        return None;
+    }
+    for (section, key) in
+        [("ready", "http"), ("ready", "tcp"), ("ready", "grpc"), ("drain", "listen")]
+    {
+        let table = file.get_mut(section).and_then(Item::as_table_like_mut);
+        if let Some(old) = table.and_then(|table| table.get_mut(key)?.as_value_mut())
+            && let Some(address) = old.as_str().filter(|address| !address.contains("${"))
+        {
+            let comments = old.decor().clone();
+            *old = with_placeholder(address, port).into();
+            *old.decor_mut() = comments;
+        }
+    }
+    let new = format!("{}\n\n{keys}", file.to_string().trim_end());
+    Some(if text.contains("\r\n") { new.replace("\r\n", "\n").replace('\n', "\r\n") } else { new })
+}
+
+/// Returns whether these keys may have a password, which does not belong into a repository.
+pub fn may_have_secret(keys: &str) -> bool {
+    let keys = keys.to_ascii_lowercase();
+    ["pass", "secret", "token", "key"].iter().any(|word| keys.contains(word))
+        || (keys.contains("://") && keys.contains('@'))
+}

@@ -1,0 +1,345 @@
+//! Conversion of this server from adopted units to those that baton writes, and the way back. The person's units stay on the disk.
+//!
+//! The caller has drained the server. Each step can be repeated, and the change of `node.toml` decides which units the daemon starts.
+
+mod command;
+pub mod keys;
+mod unit;
+
+use std::path::{Path, PathBuf};
+
+use baton_api::systemctl::systemctl;
+use baton_files::access::Access;
+use baton_files::file::replace;
+use baton_files::paths::{DEFAULT_CONFIG, current_link};
+use baton_host::config::{Config, GroupConfig, edit};
+use baton_host::store::write_atomically_with;
+use baton_protocol::id::GroupName;
+use baton_service::adopted::WORKERS_LINK;
+use baton_service::conversion::{Conversion, forget_start};
+use baton_service::removal::remove_units;
+use baton_service::systemd::drop_in;
+use baton_source::definition::spec_in_service;
+use serde::{Deserialize, Serialize};
+
+use crate::preparation::{Shown, config_in, config_text, turn};
+
+/// Name of the drop-in file that keeps a former unit from taking the port again.
+const RETIRED: &str = "baton-converted.conf";
+
+/// Units that are to run the service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Target {
+    /// Units that baton writes.
+    Written,
+    /// Units of the person.
+    Adopted,
+}
+
+/// Conversion of one server, in words.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposal {
+    /// Changes; none if the server has its target.
+    pub shown: Shown,
+    /// Keys for `baton.toml`.
+    pub keys: String,
+    /// Port of the service.
+    pub port: String,
+}
+
+/// Service of one group on this server.
+pub struct Subject {
+    group: GroupName,
+    config: Config,
+    settings: GroupConfig,
+    record: Conversion,
+    notes: Vec<String>,
+}
+
+impl Subject {
+    /// Looks at the service, and changes nothing.
+    ///
+    /// # Errors
+    /// The service cannot get these units, for the returned reason.
+    pub async fn inspect(group: &GroupName, target: Target) -> Result<Self, String> {
+        let config = config_in(&config_text()?)?;
+        let settings = config
+            .groups
+            .get(group)
+            .filter(|settings| settings.unit.is_adopted() || settings.converted.is_some());
+        let settings = settings.cloned().ok_or_else(|| {
+            format!("{group} has no adopted unit here, so there is nothing to convert")
+        })?;
+        let (mut record, notes) = match &settings.converted {
+            Some(file) => (Conversion::load(file)?, Vec::new()),
+            None => read_units(group, &config, &settings).await?,
+        };
+        // An interrupted conversion has disabled the units already.
+        if let Ok(earlier) = Conversion::load(&record_path(group)) {
+            for unit in [&mut record.service].into_iter().chain(record.workers.values_mut()) {
+                unit.was_enabled |=
+                    earlier.units().any(|known| known.unit == unit.unit && known.was_enabled);
+            }
+        }
+        let mut subject = Self { group: group.clone(), config, settings, record, notes };
+        if target == Target::Adopted && subject.settings.second.is_some() {
+            return Err(format!(
+                "your unit runs only once on a server. First: baton group set {group} --strategy rolling --second-port none"
+            ));
+        }
+        for former in subject.record.units().filter(|_| target == Target::Adopted) {
+            if unit::property(&former.unit, "LoadState")? != "loaded" {
+                return Err(format!("systemd no longer has {}. Put its file back", former.unit));
+            }
+        }
+        subject.check_release(target)?;
+        subject.next_config(target).and_then(|text| config_in(&text))?;
+        Ok(subject)
+    }
+
+    /// Compares the release in service with the units. Its commands count only in those that baton writes.
+    fn check_release(&mut self, target: Target) -> Result<(), String> {
+        let Some(spec) = spec_in_service(&self.config.data_dir, &self.group) else { return Ok(()) };
+        if let Some(name) = spec.once.first().filter(|_| target == Target::Adopted) {
+            return Err(format!(
+                "your own units cannot run the worker {name} once for the group. First deploy a release without once"
+            ));
+        }
+        if self.settings.converted.is_some() || spec.needs_own_unit() {
+            return Ok(());
+        }
+        if let Some((name, former)) =
+            self.record.workers.iter().find(|(name, _)| !spec.workers.contains_key(name))
+        {
+            return Err(format!(
+                "the release in service has [run], and no worker \"{name}\" in place of {}. First deploy one with that worker, or without [run]",
+                former.unit
+            ));
+        }
+        self.notes.push(format!(
+            "the release in service has a [run] of its own, which starts instead: {}",
+            spec.run.command.join(" ")
+        ));
+        Ok(())
+    }
+
+    /// Returns what a person agrees to.
+    pub fn proposal(&self, target: Target) -> Proposal {
+        let Self { group, record, .. } = self;
+        let units = Vec::from_iter(record.units().map(|former| former.unit.as_str())).join(", ");
+        // The value of a variable may be a secret.
+        let shown = |line: &String| match line.split_once('=') {
+            Some((key @ ("Environment" | "SetCredential"), _)) => format!("\n  {key}=…"),
+            _ => format!("\n  {line}"),
+        };
+        let mut lines = Vec::from_iter(record.units().flat_map(|former| &former.lines).map(shown));
+        lines.dedup();
+        let (changes, notes) = match (target, self.settings.converted.is_some()) {
+            (Target::Written, false) => (
+                vec![
+                    format!("stop and disable {units}, whose files stay"),
+                    format!(
+                        "let each release of {group} choose its commands, and run them as {} with the same paths of persist",
+                        record.user
+                    ),
+                    format!(
+                        "keep the present commands in {}{}{}",
+                        record_path(group).display(),
+                        if lines.is_empty() { "" } else { ", with these lines for baton's units:" },
+                        lines.concat()
+                    ),
+                ],
+                self.notes.clone(),
+            ),
+            (Target::Adopted, true) => (
+                vec![format!(
+                    "remove baton's units of {group}, and start {units} with the release in service"
+                )],
+                vec![
+                    "[run], [[worker]] and [runtime] in baton.toml then have no effect".to_owned(),
+                ],
+            ),
+            _ => Default::default(),
+        };
+        Proposal {
+            shown: Shown { changes, notes, ..Shown::default() },
+            keys: keys::of(record),
+            port: port_of(&self.settings).to_owned(),
+        }
+    }
+
+    fn next_config(&self, target: Target) -> Result<String, String> {
+        let (Self { group, record, .. }, mut text) = (self, config_text()?);
+        let mut table = toml::Table::new();
+        match target {
+            Target::Written => table.extend([
+                ("user".to_owned(), record.user.as_str().into()),
+                ("converted".to_owned(), record_path(group).display().to_string().into()),
+            ]),
+            Target::Adopted => table.extend([
+                (
+                    "units".to_owned(),
+                    Vec::from_iter(record.units().map(|former| former.unit.as_str())).into(),
+                ),
+                ("show_release".to_owned(), record.show_release.into()),
+            ]),
+        }
+        for key in ["unit", "units", "show_release", "user", "converted"] {
+            text = edit::without_key(&text, &format!("groups.{group}.{key}"))
+                .map_err(|error| error.to_string())?
+                .unwrap_or(text);
+        }
+        edit::with_keys(&text, group, &format!("[groups.\"{group}\"]\n{table}"))
+            .map_err(|error| error.to_string())
+    }
+
+    /// Stops the service, and changes the files. The next daemon starts the service in its other units.
+    ///
+    /// # Errors
+    /// A file cannot be changed, or systemd refuses.
+    pub async fn switch(&self, target: Target) -> Result<(), String> {
+        let (Self { group, config, settings, record, .. }, _lock) = (self, turn::lock()?);
+        let file = record_path(group);
+        match target {
+            Target::Written => {
+                write(Access::Private, &file, &format!("{:#}\n", serde_json::json!(record)))?
+            }
+            Target::Adopted => remove_units(group).await?,
+        }
+        for former in record.units() {
+            let unit = settings.unit.named(&former.unit);
+            let retired = drop_in::path(&unit).with_file_name(RETIRED);
+            if target == Target::Written {
+                systemctl(&["disable", "--now", "--", &unit.name])?;
+                write(
+                    Access::Public,
+                    &retired,
+                    &format!(
+                        "# Written by baton. `baton group convert {group} --back` removes it.\n[Unit]\nAssertPathExists=!{}\n",
+                        file.display()
+                    ),
+                )?;
+                drop_in::put(&unit, None).map_err(|error| format!("{}: {error}", unit.name))?;
+            } else {
+                // A boot must not find the unit enabled without the files of the release.
+                let text = drop_in::text(
+                    &unit,
+                    Some(&current_link(&config.data_dir, group)),
+                    baton_service::systemd::environment::Exports::Dropped,
+                );
+                drop_in::put(&unit, Some(&text))
+                    .map_err(|error| format!("{}: {error}", unit.name))?;
+                delete(&retired)?;
+                if former.was_enabled {
+                    systemctl(&["enable", "--", &unit.name])?;
+                }
+            }
+        }
+        systemctl(&["daemon-reload"])?;
+        forget_start(&config.run_dir.join(group.as_str()))
+            .map_err(|error| format!("{}: {error}", config.run_dir.display()))?;
+        replace(Path::new(DEFAULT_CONFIG), &self.next_config(target)?)
+            .map_err(|error| format!("{DEFAULT_CONFIG}: {error}"))?;
+        match target {
+            Target::Written => delete(Path::new(&format!(
+                "{}{WORKERS_LINK}",
+                current_link(&config.data_dir, group).display()
+            ))),
+            Target::Adopted => delete(&file),
+        }
+    }
+}
+
+fn record_path(group: &GroupName) -> PathBuf {
+    Path::new(DEFAULT_CONFIG).with_file_name(format!("{group}.converted.json"))
+}
+
+fn port_of(settings: &GroupConfig) -> &str {
+    settings.vars.get("port").map_or("", String::as_str)
+}
+
+/// Returns the record for the adopted units, and notes on what changes for them.
+async fn read_units(
+    group: &GroupName,
+    config: &Config,
+    settings: &GroupConfig,
+) -> Result<(Conversion, Vec<String>), String> {
+    if settings.second.is_some() || !settings.together.is_empty() {
+        return Err("a service with two slots or with `together` cannot be converted. Remove that from node.toml first".to_owned());
+    }
+    if !current_link(&config.data_dir, group).exists() {
+        return Err(format!(
+            "{} still runs from its own files. First deploy once: baton deploy -g {group}",
+            settings.unit.name
+        ));
+    }
+    let (own, port, mut notes) = (settings.unit_names(), port_of(settings), Vec::new());
+    let mut readings = Vec::new();
+    for (unit, port) in Vec::from_iter(
+        [(settings.unit.clone(), port)]
+            .into_iter()
+            .chain(settings.worker_units().map(|unit| (unit, ""))),
+    ) {
+        let reading = unit::read(&unit, port, &own)
+            .await
+            .map_err(|why| format!("{} cannot be converted: {why}", unit.name))?;
+        notes.extend(
+            reading
+                .lost
+                .iter()
+                .map(|line| format!("baton does not carry over {line} of {}", unit.name)),
+        );
+        readings.push(reading);
+    }
+    let unit::Reading { former: service, user, .. } = readings.remove(0);
+    if !service.command.iter().chain(service.env.values()).any(|text| text.contains("${port}")) {
+        notes.push(format!("baton does not find the port {port} in the unit. Before you add a second port, let [run] give the service ${{port}}"));
+    }
+    notes.extend((!settings.takes_group_env).then(|| "the service also gets the variables of baton env, unless node.toml has group_env = false".to_owned()));
+    notes.extend(
+        (user != "root")
+            .then(|| "the service can no longer gain rights, as by sudo or sendmail".to_owned()),
+    );
+    let mut record = Conversion {
+        user,
+        show_release: settings.show_release,
+        service,
+        workers: Default::default(),
+    };
+    for unit::Reading { former, user, .. } in readings {
+        let (unit, prefix) = (former.unit.clone(), format!("{}-", settings.unit.stem()));
+        if user != record.user {
+            return Err(format!(
+                "{unit} runs as {user}, and baton runs all workers as the service's user, {}",
+                record.user
+            ));
+        }
+        let name = unit
+            .trim_end_matches(".service")
+            .trim_start_matches(&prefix)
+            .to_ascii_lowercase()
+            .replace(|sign: char| !sign.is_ascii_alphanumeric(), "-");
+        let name = name.parse().ok().filter(|name| !record.workers.contains_key(name));
+        record.workers.insert(
+            name.ok_or_else(|| format!("{unit} gives no name for a worker. Rename the unit"))?,
+            former,
+        );
+    }
+    Ok((record, notes))
+}
+
+fn write(access: Access, file: &Path, text: &str) -> Result<(), String> {
+    Access::Public
+        .directory(file.with_file_name(""))
+        .map_err(|error| format!("{}: {error}", file.display()))?;
+    write_atomically_with(access, file, text.as_bytes()).map_err(|error| error.to_string())
+}
+
+fn delete(file: &Path) -> Result<(), String> {
+    match std::fs::remove_file(file) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(format!("{}: {error}", file.display()))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,169 @@
+//! Reads an adopted unit, and sorts its lines: those for `baton.toml`, those that stay on the server, and those that are lost.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use baton_host::config::UnitConfig;
+use baton_service::conversion::FormerUnit;
+use baton_service::systemd::inherited::Setting;
+use baton_service::systemd::{Systemd, drop_in};
+
+use super::command;
+use crate::preparation::change::output;
+
+/// Keys whose purpose baton's own unit fulfils.
+const REPLACED: [&str; 19] = [
+    "Description",
+    "Documentation",
+    "WantedBy",
+    "Type",
+    "NotifyAccess",
+    "ExecStart",
+    "User",
+    "WorkingDirectory",
+    "Restart",
+    "RestartSec",
+    "KillSignal",
+    "KillMode",
+    "TimeoutSec",
+    "TimeoutStartSec",
+    "TimeoutStopSec",
+    "StartLimitInterval",
+    "StartLimitIntervalSec",
+    "StartLimitBurst",
+    "PIDFile",
+];
+
+/// Time to stop for a unit that has no limit.
+const STOP_SECONDS_MAX: u64 = 3600;
+
+/// Result of the reading.
+pub(super) struct Reading {
+    pub(super) former: FormerUnit,
+    pub(super) user: String,
+    /// Lines that baton cannot carry over.
+    pub(super) lost: Vec<String>,
+}
+
+pub(super) fn property(unit: &str, name: &str) -> Result<String, String> {
+    Ok(output(&["systemctl", "show", "--value", "--property", name, "--", unit])?.trim().to_owned())
+}
+
+/// Reads a unit. `port` is empty for a worker, and `own` has all units of the group.
+pub(super) async fn read(unit: &UnitConfig, port: &str, own: &[String]) -> Result<Reading, String> {
+    let shown = |name: &str| property(&unit.name, name);
+    check(&unit.name, own)?;
+    let mut settings = Vec::new();
+    for file in format!("{} {}", shown("FragmentPath")?, shown("DropInPaths")?).split_whitespace() {
+        let text = std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}"))?;
+        if Path::new(file) != drop_in::path(unit) && !text.starts_with("# Written by baton") {
+            settings.extend(Setting::all(&text, &unit.name));
+        }
+    }
+    let start =
+        settings.iter().rfind(|line| line.key == "ExecStart").ok_or("it has no ExecStart")?;
+    let mut command = command::of(&start.value, port)?;
+    let directory = shown("WorkingDirectory")?;
+    let directory = Path::new("/").join(directory.trim_start_matches(['!', '-']));
+    if directory != unit.directory {
+        command.splice(..0, ["env".to_owned(), "-C".to_owned(), directory.display().to_string()]);
+    }
+    settings.retain(|line| {
+        let is_usual = |name: &str| {
+            name.starts_with("network")
+                || name == "syslog.target"
+                || own.iter().any(|unit| unit == name)
+        };
+        !REPLACED.contains(&line.key.as_str())
+            && !(line.section == "Unit" && line.value.split_whitespace().all(is_usual))
+    });
+    // baton's unit sets that limit itself.
+    let stays = |line: &Setting| {
+        (line.fits_others() && line.key != "LimitNOFILE")
+            || line.key.starts_with("RuntimeDirectory")
+    };
+    let texts = |is_kept: bool| {
+        Vec::from_iter(
+            settings
+                .iter()
+                .filter(|line| stays(line) == is_kept)
+                .map(|line| format!("{}={}", line.key, line.value)),
+        )
+    };
+    let mut lines = texts(true);
+    if settings.iter().any(|line| line.key == "RuntimeDirectory") {
+        lines.push("RuntimeDirectoryPreserve=yes".to_owned()); // two instances and the tasks share it
+    }
+    let stop_timeout =
+        Systemd::default().stop_timeout(&unit.name).await.map_err(|error| error.to_string())?;
+    let former = FormerUnit {
+        unit: unit.name.clone(),
+        was_enabled: shown("UnitFileState")? == "enabled",
+        command,
+        env: port_variables(&settings, port),
+        stop_signal: shown("KillSignal")?
+            .parse()
+            .map_err(|_| "systemd names no signal that stops it")?,
+        stop_seconds: stop_timeout.as_secs().clamp(1, STOP_SECONDS_MAX),
+        lines,
+    };
+    Ok(Reading {
+        former,
+        user: Some(shown("User")?)
+            .filter(|user| !user.is_empty())
+            .unwrap_or_else(|| "root".to_owned()),
+        lost: texts(false),
+    })
+}
+
+/// Refuses a unit whose service could not run in one of baton.
+fn check(unit: &str, own: &[String]) -> Result<(), String> {
+    let shown = |name: &str| property(unit, name);
+    if !["simple", "exec", "notify", "notify-reload", "idle"].contains(&shown("Type")?.as_str()) {
+        return Err(
+            "its program does not stay in the foreground. Change that, and its Type".to_owned()
+        );
+    }
+    if shown("DynamicUser")? == "yes" {
+        return Err(
+            "with DynamicUser, its user and its data belong to this unit alone. Give it a User"
+                .to_owned(),
+        );
+    }
+    for relation in ["TriggeredBy", "RequiredBy", "BoundBy", "ConsistsOf"] {
+        if let Some(other) =
+            shown(relation)?.split_whitespace().find(|name| own.iter().all(|unit| unit != name))
+        {
+            return Err(format!("{other} depends on it ({relation}). End that first"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the variables whose value is the port, or an address of this server with it. Each slot needs its own.
+fn port_variables(settings: &[Setting], port: &str) -> BTreeMap<String, String> {
+    let values = |key: &'static str| {
+        settings.iter().filter(move |line| line.key == key).map(|line| &line.value)
+    };
+    let files = String::from_iter(values("EnvironmentFile").filter_map(|file| {
+        Some(std::fs::read_to_string(file.trim_start_matches('-')).ok()? + "\n")
+    }));
+    let assignments = values("Environment")
+        .filter_map(|line| shlex::split(line))
+        .flatten()
+        .chain(files.lines().map(str::to_owned));
+    let mut all = BTreeMap::from_iter(assignments.filter_map(|line| {
+        let (name, value) = line.split_once('=')?;
+        Some((name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned()))
+    }));
+    all.retain(|name, value| {
+        let host =
+            value.strip_suffix(port).filter(|_| !port.is_empty() && !name.contains(['#', ' ']));
+        host.is_some_and(|host| {
+            (host.is_empty() && name.contains("PORT"))
+                || [":", "0.0.0.0:", "[::]:", "*:", "+:"]
+                    .contains(&host.trim_start_matches("http://"))
+        })
+    });
+    all.into_iter().map(|(name, value)| (name, command::with_placeholder(&value, port))).collect()
+}

@@ -1,0 +1,115 @@
+//! Record of an adopted service whose units baton now writes. It is root's file, like `node.toml`, which names it as `converted`.
+//!
+//! It has what only a server may grant, such as limits and files of variables. It also has the commands, so that a release without `[run]`
+//! still starts, as in a rollback.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use baton_protocol::baton_toml::service::{Run, ServiceSpec};
+use baton_protocol::id::WorkerName;
+use serde::{Deserialize, Serialize};
+
+use crate::launch::Launcher;
+use baton_host::config::UnitConfig;
+
+/// Units that a service had.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Conversion {
+    /// User of all of them.
+    pub user: String,
+    /// Value that `show_release` had.
+    pub show_release: bool,
+    /// Unit that got the requests.
+    pub service: FormerUnit,
+    /// Units of the workers, by their new names.
+    pub workers: BTreeMap<WorkerName, FormerUnit>,
+}
+
+/// Unit that a person has written.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FormerUnit {
+    /// Name of the unit.
+    pub unit: String,
+    /// Whether it started at boot.
+    pub was_enabled: bool,
+    /// Command, as in `baton.toml`.
+    pub command: Vec<String>,
+    /// Variables that name the port, as in `baton.toml`.
+    pub env: BTreeMap<String, String>,
+    /// Number of the signal that stops it.
+    pub stop_signal: i32,
+    /// Time for that.
+    pub stop_seconds: u64,
+    /// Lines for the section `[Service]`. They come before those of baton, which therefore override them.
+    pub lines: Vec<String>,
+}
+
+impl FormerUnit {
+    fn run(&self) -> Run {
+        Run {
+            command: self.command.clone(),
+            env: self.env.clone(),
+            stop_signal: Some(self.stop_signal),
+            stop_timeout: Duration::from_secs(self.stop_seconds),
+        }
+    }
+}
+
+impl Conversion {
+    /// Reads the record.
+    ///
+    /// # Errors
+    /// The file is missing or wrong.
+    pub fn load(file: &Path) -> Result<Self, String> {
+        let text = baton_host::config::read(file)
+            .map_err(|error| format!("{}: {error}", file.display()))?;
+        serde_json::from_str(&text).map_err(|error| format!("{}: {error}", file.display()))
+    }
+
+    /// Returns the unit of the service, and then those of the workers.
+    pub fn units(&self) -> impl Iterator<Item = &FormerUnit> {
+        [&self.service].into_iter().chain(self.workers.values())
+    }
+
+    /// Gives the former commands to a release that has none.
+    pub(crate) fn complete(&self, spec: &ServiceSpec) -> ServiceSpec {
+        let mut spec = ServiceSpec { run: self.service.run(), ..spec.clone() };
+        for (name, unit) in &self.workers {
+            spec.workers.entry(name.clone()).or_insert_with(|| unit.run());
+        }
+        spec
+    }
+}
+
+impl Launcher {
+    pub(crate) fn conversion(&self) -> Result<Option<Conversion>, String> {
+        self.config.converted.as_deref().map(Conversion::load).transpose()
+    }
+
+    /// Returns the lines that a unit takes over. Tasks and new workers get those of the service.
+    pub(crate) fn carried_lines(&self, unit: &UnitConfig) -> Result<String, String> {
+        let Some(Conversion { service, workers, .. }) = self.conversion()? else {
+            return Ok(String::new());
+        };
+        let worker = unit
+            .stem()
+            .strip_prefix(&self.config.unit.worker_prefix())
+            .and_then(|name| workers.get(&name.parse().ok()?));
+        Ok(worker.unwrap_or(&service).lines.iter().map(|line| format!("{line}\n")).collect())
+    }
+}
+
+/// Lets the next daemon start the service and its workers anew, in whichever units it then has. `dir` has the state of the group.
+///
+/// # Errors
+/// A file cannot be deleted.
+pub fn forget_start(dir: &Path) -> std::io::Result<()> {
+    crate::adopted::OwnFiles::remove(dir)?;
+    let files = [crate::settings::SETTINGS_FILE, crate::supervisor::unit::workers::RECORD]
+        .map(|name| dir.join(name));
+    files.iter().filter(|file| file.exists()).try_for_each(std::fs::remove_file)
+}

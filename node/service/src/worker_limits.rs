@@ -1,0 +1,194 @@
+//! Carries out an order that limits the workers of a group. It only stops workers: the instance in use starts those that may run.
+//!
+//! systemd starts units without baton, so two files say what it may start. The one for `once` lies in `/run`, and a boot deletes it. The one
+//! for a maintenance stays. The units are found by their names, because the configuration may no longer have the group.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use baton_protocol::agent::worker_orders::WorkerOrder;
+use baton_protocol::id::GroupName;
+use tokio::sync::{Mutex, MutexGuard, watch};
+
+use crate::attempts::Attempts;
+use crate::boot;
+use crate::leftovers::entries;
+use crate::shim::exec::ShimProgram;
+use crate::supervisor::shim_workers;
+use crate::supervisor::unit::workers::{HALTED, RECORD};
+use crate::systemd::{self, Systemd, SystemdError, UNITS, UnitState};
+use baton_files::access::Access;
+use baton_host::config::generated_name;
+use baton_host::store::write_atomically_with;
+
+/// Directory with a file for each group whose workers with `once` may run here.
+const SEATS: &str = "/run/baton-once";
+
+/// Names of the files in a group's state that exist while its workers are halted, and while its site of files is closed.
+const MAINTENANCE: &str = "maintenance";
+const CLOSED_SITE: &str = "site-closed";
+
+/// Name of the drop-in file that keeps systemd from starting a worker then.
+const DROP_IN: &str = "baton-maintenance.conf";
+
+/// Pause between two looks at workers that finish their jobs.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// Returns the end of the unit of a worker with `once`.
+pub(crate) fn once_lines(group: &GroupName) -> String {
+    format!("\n[Unit]\nConditionPathExists={SEATS}/{group}\n")
+}
+
+/// Returns whether the group with its state in `dir` is in maintenance.
+pub(crate) fn is_halted(dir: &Path) -> bool {
+    dir.join(MAINTENANCE).exists()
+}
+
+/// Returns whether its site of files is to show the page of the maintenance.
+pub(crate) fn closes_site(dir: &Path) -> bool {
+    dir.join(CLOSED_SITE).exists()
+}
+
+/// Orders for one group. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct SharedLimits {
+    wanted: watch::Sender<WorkerOrder>,
+    in_force: Arc<Mutex<WorkerOrder>>,
+}
+
+impl SharedLimits {
+    pub(crate) fn want(&self, order: WorkerOrder) {
+        self.wanted.send_replace(order);
+    }
+
+    pub(crate) fn is_wanted(&self, order: WorkerOrder) -> bool {
+        *self.wanted.borrow() == order
+    }
+
+    /// Returns the order in force. Whoever starts a worker holds it meanwhile.
+    pub(crate) async fn lock(&self) -> MutexGuard<'_, WorkerOrder> {
+        self.in_force.lock().await
+    }
+}
+
+/// Work on one order.
+pub(crate) struct Limiting {
+    pub(crate) group: GroupName,
+    pub(crate) order: WorkerOrder,
+    pub(crate) limits: SharedLimits,
+    /// Units of adopted workers.
+    pub(crate) adopted: Vec<String>,
+    pub(crate) run_dir: PathBuf,
+    pub(crate) shim: ShimProgram,
+}
+
+impl Limiting {
+    /// Returns once no forbidden worker runs; `None` if another order has come first.
+    pub(crate) async fn carry_out(&self) -> Option<()> {
+        let mut attempts = Attempts::new(&self.group, "stopping workers");
+        let mut systemd = systemd::runs_this_process().then(Systemd::default);
+        let mut is_first = true;
+        loop {
+            let mut in_force = self.limits.lock().await;
+            self.limits.is_wanted(self.order).then_some(())?;
+            let stopped =
+                self.step(systemd.as_mut(), is_first).await.map_err(|error| error.to_string());
+            if stopped.is_ok() {
+                (*in_force, is_first) = (self.order, false);
+            }
+            drop(in_force);
+            let stopped = match stopped {
+                Ok(true) => {
+                    shim_workers::stop_forbidden(&self.run_dir, &self.group, &self.shim, self.order)
+                        .await
+                        .map(|()| true)
+                }
+                other => other,
+            };
+            match stopped {
+                Ok(true) => return Some(()),
+                Ok(false) => tokio::time::sleep(LOOK_EVERY).await,
+                Err(error) => attempts.failed(&error).await,
+            }
+        }
+    }
+
+    /// Writes the files, and orders the stops. Returns whether each forbidden unit has ended.
+    async fn step(
+        &self,
+        systemd: Option<&mut Systemd>,
+        is_first: bool,
+    ) -> Result<bool, SystemdError> {
+        let (dir, halts) =
+            (self.run_dir.join(self.group.as_str()), self.order.maintenance.is_some());
+        let (was_halted, mark) = (is_halted(&dir), dir.join(MAINTENANCE));
+        if halts {
+            put(Access::Private, &dir.join(RECORD), Some(HALTED))?;
+        }
+        put(Access::Private, &dir.join(CLOSED_SITE), self.order.closes_site.then_some(""))?;
+        put(Access::Private, &mark, halts.then_some(""))?;
+        let Some(systemd) = systemd else { return Ok(true) };
+        put(
+            Access::Public,
+            &Path::new(SEATS).join(self.group.as_str()),
+            self.order.allows_once().then_some(""),
+        )?;
+
+        // A name that ends with a dash stands for all units that begin with it.
+        let prefix = generated_name(&self.group).replace(".service", ":worker-");
+        let text = format!(
+            "# Written by baton for a maintenance.\n[Unit]\nConditionPathExists=!{}\n",
+            mark.display()
+        );
+        for unit in self.adopted.iter().chain([&format!("{prefix}.service")]) {
+            let directory = Path::new(UNITS).join(format!("{unit}.d"));
+            put(Access::Public, &directory.join(DROP_IN), halts.then_some(&text))?;
+            let _ = std::fs::remove_dir(directory); // only if it is empty
+        }
+        if is_first && (halts || was_halted) {
+            systemd.reload().await?;
+        }
+        let names = entries(Path::new(UNITS))
+            .filter_map(|file| Some(file.file_name()?.to_str()?.to_owned()));
+        let written = names.filter(|name| name.starts_with(&prefix) && name.ends_with(".service"));
+        let mut have_ended = true;
+        for unit in Vec::from_iter(written.chain(self.adopted.clone())) {
+            if was_halted {
+                boot::release_unit(&unit);
+            }
+            let is_once = || {
+                std::fs::read_to_string(Path::new(UNITS).join(&unit))
+                    .is_ok_and(|text| text.contains(&once_lines(&self.group)))
+            };
+            if halts || (!self.order.allows_once() && is_once()) {
+                // The order matters: a job that is over has set the state.
+                let has_job = systemd.has_job(&unit).await?;
+                if has_job
+                    || !matches!(
+                        systemd.state(&unit).await?,
+                        UnitState::Inactive | UnitState::Failed { .. }
+                    )
+                {
+                    have_ended = false;
+                    systemd.order_stop(&unit).await?;
+                }
+            }
+        }
+        Ok(have_ended)
+    }
+}
+
+/// Gives a file this text, or deletes it.
+fn put(access: Access, file: &Path, text: Option<&str>) -> Result<(), SystemdError> {
+    let changed = match text {
+        Some(text) if std::fs::read_to_string(file).is_ok_and(|present| present == text) => Ok(()),
+        Some(text) => access.directory(file.with_file_name("")).and_then(|()| {
+            write_atomically_with(access, file, text.as_bytes()).map_err(io::Error::other)
+        }),
+        None if file.exists() => std::fs::remove_file(file),
+        None => Ok(()),
+    };
+    changed.map_err(|error| SystemdError::File(file.to_owned(), error))
+}

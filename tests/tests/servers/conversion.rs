@@ -1,0 +1,80 @@
+//! From adopted units to those of baton, and back.
+
+use baton_tests::lab::laptop::LAPTOP;
+
+use crate::documents::{answers, assert_all_were_served, start, start_users};
+use crate::groups::typed;
+
+const COMMON: &str = "[Install]\nWantedBy=multi-user.target\n[Service]\nUser=shop\nWorkingDirectory=/srv/shop\nEnvironmentFile=/etc/shop.env\n";
+
+/// Service that answers with what must stay. While `/etc/picky` exists, it does not start in another unit.
+const SHOP: &str = r#"
+const fs = require("fs"), { PORT, SECRET, COLOUR, BATON_GROUP } = process.env;
+if (BATON_GROUP && fs.existsSync("/etc/picky")) process.exit(1);
+require("http").createServer((request, answer) => request.resume().on("end", () =>
+  answer.end(`ok ${require("os").userInfo().username} ${SECRET} ${COLOUR} ${process.argv[2]} ${fs.readFileSync("uploads/photo")}`))).listen(PORT);
+"#;
+
+const SITE: &str = "upstream shop {\n  server web1:8000;\n  server web2:8000;\n}\nserver {\n  listen 80 default_server;\n  access_log /var/log/nginx/shop.log;\n  \
+    location / {\n    proxy_pass http://shop;\n    proxy_next_upstream off;\n  }\n}\n";
+
+#[test]
+fn user_variables_data_and_workers_stay_on_the_way_there_and_back() {
+    let Some(lab) = start(&["web1", "web2", "lb1"]) else { return };
+    for server in [&lab["web1"], &lab["web2"]] {
+        server.put_file("/etc/systemd/system/shop.service", format!("{COMMON}Environment=COLOUR=red\nExecStartPre=/bin/true\nExecStart=/usr/bin/node shop.js ${{COLOUR}}dish\n"));
+        server.put_file(
+            "/etc/systemd/system/shop-mail.service",
+            format!("{COMMON}ExecStart=/bin/sleep 900\n"),
+        );
+        server.put_file("/etc/shop.env", "PORT=8000\nSECRET=hush\n");
+        server.put_file("/srv/shop/shop.js", SHOP);
+        server.put_file("/srv/shop/uploads/photo", "kept");
+        server.output(
+            "useradd -r shop && chown -R shop /srv/shop && systemctl enable --now shop shop-mail",
+        );
+        server.wait_for("curl -sf localhost:8000");
+    }
+    lab["lb1"].put_file("/etc/nginx/sites-enabled/default", SITE);
+    lab["lb1"].output("systemctl start nginx");
+    lab[LAPTOP].put_in_project("shop.js", SHOP);
+    lab[LAPTOP].put_in_project(
+        "baton.toml",
+        "service = 'shop'\n[ready]\nhttp = 'http://127.0.0.1:8000/'\ndeadline = '15s'\n",
+    );
+    let shown = typed(
+        &lab,
+        "baton adopt shop.service shop-mail.service -g web --persist uploads --balancer lb1",
+        0,
+    );
+    assert!(["web.count;", "web.cookie;"].iter().all(|include| shown.contains(include)), "{shown}");
+    typed(&lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
+    let assert_runs = |units: &str| {
+        assert_eq!(answers(&lab, "http://lb1/"), "ok shop hush red reddish kept");
+        lab["web2"].wait_for(&format!("[ \"$(ps -o unit= -u shop | sort | xargs)\" = '{units}' ]"));
+    };
+    start_users(&lab, "http://lb1/");
+
+    lab["web1"].output("touch /etc/picky");
+    assert!(typed(&lab, "baton group convert --yes", 3).contains("earlier units again"));
+    lab["web1"].output("rm /etc/picky && systemctl is-active shop");
+    let said = typed(&lab, "baton group convert --yes && cat baton.toml", 0);
+    assert!(
+        said.contains("not carry over ExecStartPre")
+            && said.contains("PORT = \"${port}\"")
+            && !said.contains("hush"),
+        "{said}"
+    );
+    assert_runs("baton-web.service baton-web:worker-mail.service");
+    typed(&lab, "baton deploy --version v2 && baton rollback", 0);
+    assert_runs("baton-web.service baton-web:worker-mail.service");
+    typed(&lab, "baton group convert --back --yes", 0);
+    assert_runs("shop-mail.service shop.service");
+    lab["web2"].output("systemctl is-enabled shop");
+    assert_all_were_served(&lab);
+
+    typed(&lab, "baton group maintenance --reason move && curl -s lb1 | grep 503", 0);
+    lab["web2"].output("! systemctl is-active shop-mail");
+    typed(&lab, "baton group maintenance --end", 0);
+    assert_runs("shop-mail.service shop.service");
+}

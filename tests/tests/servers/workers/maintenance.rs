@@ -1,0 +1,64 @@
+//! Nothing but a person's own commands reaches the database during the maintenance of a group.
+
+use baton_tests::lab::laptop::LAPTOP;
+
+use super::{next_beat, start};
+use crate::groups::typed;
+
+#[test]
+fn a_migration_has_the_database_to_itself() {
+    let Some(lab) = start("--servers web2,web3 --balancer web1 --domain shop.example") else {
+        return;
+    };
+    let laptop = &lab[LAPTOP];
+    laptop.output("systemd-run -p RuntimeMaxSec=600 curl -sk --rate 5/s -d order 'https://shop.example/?[1-3000]'");
+    laptop.wait_for("grep -q ^/page /tmp/record");
+    typed(&lab, "baton group maintenance --reason 'the database moves'", 0);
+    laptop.output(": >/tmp/record");
+    let page = laptop.output("curl -sik -d order https://shop.example/cart");
+    assert!(
+        page.contains(" 503")
+            && page.contains("Down for maintenance")
+            && !page.contains("database"),
+        "{page}"
+    );
+
+    typed(
+        &lab,
+        "echo >>shop.js && baton deploy --version v2 && baton run -- node shop.js migrate",
+        0,
+    );
+    lab["web3"].reboot();
+    lab["web1"].wait_for("baton status | tee /tmp/status | grep '^A group is in maintenance' && grep ' 2/2 ' /tmp/status");
+    lab["web1"].output("grep 'by dev.*: the database moves' /tmp/status");
+    assert_eq!(laptop.output("cut -d/ -f2,4 /tmp/record | xargs"), "migrate/v2 migrate/v2");
+
+    typed(&lab, "baton group maintenance --end", 0);
+    assert_eq!(laptop.output("curl -sk https://shop.example/"), "ok");
+    next_beat(&lab, "web./v2");
+    laptop.wait_for("grep -q ^/mail/web2/v2 /tmp/record && grep -q ^/mail/web3/v2 /tmp/record");
+    laptop.output("! grep /v1/ /tmp/record");
+
+    typed(&lab, "baton group freeze --reason sale", 0);
+    assert!(typed(&lab, "echo >>shop.js && baton deploy --version v3", 8).contains("sale"));
+    typed(&lab, "baton group freeze --end && baton plan", 0);
+}
+
+#[test]
+fn a_site_of_files_without_a_balancer_shows_the_page_itself() {
+    let Some(lab) = crate::documents::start(&["web1"]) else { return };
+    typed(
+        &lab,
+        "rm * && printf v1 >index.html && baton new && baton group create web --kind static --servers web1 --port 8000 --yes",
+        0,
+    );
+    typed(
+        &lab,
+        "baton group set web --min-healthy 1s && baton deploy --version v1 && baton group maintenance --reason move",
+        0,
+    );
+    typed(&lab, "printf v2 >index.html && baton deploy --version v2", 0);
+    lab[LAPTOP].output("curl -s web1:8000 | grep 'Down for maintenance'");
+    typed(&lab, "baton group maintenance --end", 0);
+    assert_eq!(lab[LAPTOP].output("curl -s web1:8000"), "v2");
+}

@@ -1,0 +1,58 @@
+//! A worker with `once` never runs twice.
+
+use baton_tests::lab::laptop::LAPTOP;
+
+use super::{next_beat, start};
+use crate::groups::typed;
+
+#[test]
+fn one_process_writes_through_an_update_a_rollback_reboots_and_a_cut() {
+    let Some(lab) = start("--servers web2,web3") else { return };
+    next_beat(&lab, "web./v1");
+    typed(&lab, "echo >>shop.js && baton deploy --version v2", 0);
+    next_beat(&lab, "web./v2");
+    typed(&lab, "baton rollback", 0);
+    next_beat(&lab, "web./v1");
+    typed(&lab, "baton guard --all --reboot", 0);
+    let holder = next_beat(&lab, "web./v1");
+    let other = if holder == "web2" { "web3" } else { "web2" };
+
+    // The server still reaches the database, and after its reboot it has no quorum either.
+    let cut = ["web1", other]
+        .map(|server| (&lab[server], format!("blackhole {}", lab[holder.as_str()].address)));
+    cut.iter().for_each(|(server, route)| _ = server.output(&format!("ip route add {route}")));
+    lab["web1"].wait_for(&format!("baton status | grep 'baton server off {holder}'"));
+    next_beat(&lab, &holder);
+    lab[holder.as_str()].reboot();
+    lab[holder.as_str()].wait_for("systemctl is-active baton-web:worker-mail");
+    lab["web1"].output(&format!("baton server off {holder}"));
+    next_beat(&lab, other);
+    cut.iter().for_each(|(server, route)| _ = server.output(&format!("ip route del {route}")));
+    lab["web1"].wait_for("baton status | grep '^All is well'");
+
+    // A process that wrote beside another one would appear twice.
+    let writers = "grep ^/beat/ /tmp/record | uniq";
+    println!("{}", lab[LAPTOP].output(&format!("{writers} -c")));
+    assert_eq!(lab[LAPTOP].output(&format!("{writers} | sort | uniq -d")), "");
+}
+
+#[test]
+fn a_command_for_all_servers_stops_at_a_failure_and_goes_on_from_there() {
+    let Some(lab) = start("--servers web1,web2,web3") else { return };
+    let command = "baton guard --all -- sh -c 'echo run >>/tmp/runs; ! cat /tmp/fault 2>/dev/null'";
+    let runs = || {
+        ["web1", "web2", "web3"]
+            .map(|server| lab[server].output("touch /tmp/runs; wc -l </tmp/runs"))
+    };
+    lab["web2"].output("echo the disk is full >/tmp/fault");
+    let said = typed(&lab, command, 4);
+    assert!(
+        said.contains("stopped at 1 of 3") && said.contains("web2: the disk is full"),
+        "{said}"
+    );
+    assert_eq!(runs(), ["1", "1", "0"]);
+    lab["web2"].output("rm /tmp/fault");
+    typed(&lab, command, 0);
+    assert_eq!(runs(), ["1", "2", "1"]);
+    next_beat(&lab, "web[12]");
+}
