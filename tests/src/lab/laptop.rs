@@ -42,7 +42,7 @@ impl Lab {
     #[track_caller]
     pub fn let_laptop_in(&self, server: &Server) {
         let laptop = &self[LAPTOP];
-        server.output("useradd -m -s /bin/bash -p '*' dev && echo 'dev ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/dev && systemctl start ssh");
+        server.output("useradd -m -s /bin/bash -p '*' dev && echo 'dev ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/dev && systemctl enable --now ssh");
         server.put_file(
             "/home/dev/.ssh/authorized_keys",
             laptop.output("cat /home/ann/.ssh/id_ed25519.pub") + "\n",

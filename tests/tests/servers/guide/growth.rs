@@ -56,7 +56,7 @@ fn grow(balancer: &str, configuration: &str, redirection: &str, servers: usize) 
             0,
         );
         assert_lines(&typed(&lab, "printf v2b >VERSION && baton deploy", 0), 30);
-        typed(&lab, "baton group set web --max-unavailable 4", 0);
+        typed(&lab, "baton group set web --max-unavailable 4 --min-healthy 2s", 0);
     }
     commit(&lab, "v3");
     reader.up_to("follow").run_within(&lab, "{} --every 5s").code(0);
