@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,10 @@ const BACKLOG: u32 = 1024;
 
 /// Timeout for the client's line. Most clients send none.
 const LINE_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Timeout for the line of a daemon that steers nginx. It always names an instance, and gives up sooner than this. If it were busy and got
+/// the answer for no name, it would take the idle first slot's state for that of the second.
+const STEERING_LINE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Bytes of the client's line that are read. A group's name is shorter.
 const LINE_BYTES_MAX: usize = 128;
@@ -94,6 +98,8 @@ struct Known {
     states: BTreeMap<InstanceName, AgentState>,
     releases: BTreeMap<InstanceName, ReleaseId>,
     askers: Askers,
+    /// Addresses of daemons that steer nginx, at most [`CONNECTIONS_MAX`].
+    steering: BTreeSet<IpAddr>,
 }
 
 type States = Arc<Mutex<Known>>;
@@ -177,14 +183,19 @@ async fn serve(listener: TcpListener, states: States) {
         };
         let states = states.clone();
         // A client that hangs up early asks again in two seconds.
-        let answer = async move { answer(stream, &states).await };
-        let answer = timeout(LINE_TIMEOUT + 2 * ANSWER_TIMEOUT, answer);
+        let answer = async move { answer(stream, from.ip(), &states).await };
+        let answer = timeout(STEERING_LINE_TIMEOUT + 2 * ANSWER_TIMEOUT, answer);
         tokio::spawn(places.serve(from.ip(), answer));
     }
 }
 
-async fn answer(mut stream: TcpStream, states: &States) -> io::Result<()> {
-    let line = read_line(&mut stream).await;
+async fn answer(mut stream: TcpStream, from: IpAddr, states: &States) -> io::Result<()> {
+    let steers = locked(states).steering.contains(&from);
+    let line =
+        read_line(&mut stream, if steers { STEERING_LINE_TIMEOUT } else { LINE_TIMEOUT }).await;
+    if !steers && line.ends_with(ASKS_FOR_RELEASE) {
+        locked(states).note_steering(from);
+    }
     let answer = match check_request::group_asked_for(&line) {
         Some(path) => http_check::response(locked(states).health(path).as_ref()),
         None => {
@@ -205,7 +216,7 @@ async fn answer(mut stream: TcpStream, states: &States) -> io::Result<()> {
 }
 
 /// Reads the client's line until it ends or the time is up.
-async fn read_line(stream: &mut TcpStream) -> String {
+async fn read_line(stream: &mut TcpStream, within: Duration) -> String {
     let mut bytes = Vec::new();
     let mut reader = stream.take(LINE_BYTES_MAX as u64);
     let read = async {
@@ -216,7 +227,7 @@ async fn read_line(stream: &mut TcpStream) -> String {
             }
         }
     };
-    let _ = timeout(LINE_TIMEOUT, read).await;
+    let _ = timeout(within, read).await;
     String::from_utf8_lossy(&bytes).lines().next().unwrap_or_default().trim().to_owned()
 }
 
@@ -237,6 +248,13 @@ fn state_for(line: &str, states: &States) -> Option<AgentState> {
 }
 
 impl Known {
+    fn note_steering(&mut self, from: IpAddr) {
+        if self.steering.len() >= CONNECTIONS_MAX {
+            self.steering.clear();
+        }
+        self.steering.insert(from);
+    }
+
     /// Returns the state for a health path: that of one slot for `web:1` and `web:2`, and otherwise that of the whole server.
     fn health(&mut self, path: &str) -> Option<AgentState> {
         let (path, now) =
@@ -344,6 +362,19 @@ mod tests {
         assert_eq!(ask(&agent, "").await, "up 50%\n");
         agent.set("db".parse().unwrap(), down("gone"));
         assert_eq!(ask(&agent, "\n").await, "down #gone\n");
+    }
+
+    #[tokio::test]
+    async fn a_busy_balancer_gets_the_state_of_the_slot_that_it_names_late() {
+        let agent = agent(&[("web", AgentState::Idle), ("web:2", up(100))]).await;
+        let question = format!("web:2{ASKS_FOR_RELEASE}\n");
+        assert_eq!(ask(&agent, &question).await, "up 100%\n");
+        let mut stream = TcpStream::connect(agent.local_addr()).await.unwrap();
+        sleep(2 * LINE_TIMEOUT).await;
+        stream.write_all(question.as_bytes()).await.unwrap();
+        let mut text = String::new();
+        stream.read_to_string(&mut text).await.unwrap();
+        assert_eq!(text, "up 100%\n");
     }
 
     #[tokio::test]

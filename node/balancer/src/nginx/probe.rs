@@ -1,8 +1,9 @@
 //! Questions to the servers of a group that HAProxy would ask itself.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use baton_protocol::agent::balancer::AgentLink;
 use baton_protocol::agent::listing::List;
@@ -145,8 +146,13 @@ async fn first_open(places: &[SocketAddr]) -> Option<SocketAddr> {
 async fn ask_agent(agent: Option<SocketAddr>, instance: &str) -> (Answer, Option<ReleaseId>) {
     let Some(agent) = agent else { return (Answer::Nothing(AgentLink::Missing), None) };
     let ask = async |end: &str| {
+        let began = Instant::now();
         let (mut stream, mut answer) = (TcpStream::connect(agent).await?, String::new());
         stream.write_all(format!("{instance}{end}\n").as_bytes()).await?;
+        // After a stall of this daemon, the agent may have answered without the name, and so about another instance.
+        if began.elapsed() > ANSWERS_WITHIN {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
         stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await.map(|_| answer)
     };
     let mut answered = timeout(ANSWERS_WITHIN, ask(ASKS_FOR_RELEASE)).await;
