@@ -33,15 +33,15 @@ pub struct SuspensionView {
 pub enum Lag {
     /// The server does not answer.
     Silent,
-    /// Its workers have not stopped.
+    /// The server's workers have not stopped.
     Workers,
     /// A job runs there.
     Job,
-    /// Its balancer does not show the page yet.
+    /// The server's balancer does not show the page yet.
     Page,
-    /// Its balancer has connections from before.
+    /// The server's balancer has connections from before.
     Connections,
-    /// Its balancer has a site that baton cannot close.
+    /// The server's balancer has a site that baton cannot close.
     OwnSite,
     /// Users come to it through no site of baton.
     NoSite,

@@ -74,8 +74,8 @@ pub(super) async fn read(unit: &UnitConfig, port: &str, own: &[String]) -> Resul
                 || name == "syslog.target"
                 || own.iter().any(|unit| unit == name)
         };
-        !REPLACED.contains(&line.key.as_str())
-            && !(line.section == "Unit" && line.value.split_whitespace().all(is_usual))
+        let is_ordinary = line.section == "Unit" && line.value.split_whitespace().all(is_usual);
+        !is_ordinary && !REPLACED.contains(&line.key.as_str())
     });
     // baton's unit sets that limit itself.
     let stays = |line: &Setting| {
