@@ -17,7 +17,7 @@ fn each_test_that_the_settings_name_exists() {
     let mut sources = files(".rs");
     sources.retain(|(path, _)| PROGRAMS.iter().any(|directory| path.starts_with(directory)));
     let exists = |name: &&str| {
-        let (function, module) = (name.to_owned(), name.trim_end_matches("::"));
+        let (function, module) = (name.to_owned(), name.trim_end_matches("::").replace("::", "/"));
         let ends = [format!("/{module}.rs"), format!("/{module}/mod.rs")];
         sources.iter().any(|(path, text)| match name.ends_with("::") {
             true => ends.iter().any(|end| path.ends_with(end)),
