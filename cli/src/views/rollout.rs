@@ -18,7 +18,7 @@ use indicatif::ProgressBar;
 use serde_json::json;
 
 use crate::cli::advice::for_reader;
-use crate::terminal::output::{Format, done, in_one_line, or_dash, print_line};
+use crate::terminal::output::{Format, done, in_one_line, or_dash, print_line, tell_line};
 use crate::terminal::progress::bar;
 use crate::views::causes::Causes;
 use crate::views::gate_in_words;
@@ -443,6 +443,16 @@ fn result(view: &RolloutView) -> String {
     }
 }
 
+/// Warns of a rollout that users will not see. The wait reports a daemon that does not answer.
+async fn tell_why_unseen(caller: &Caller, group: &GroupName) {
+    let Ok(groups) = caller.client.groups().await else { return };
+    if groups.iter().any(|view| view.name == group.as_str() && view.maintenance().is_some()) {
+        tell_line(&format!(
+            "warning: {group} stays in maintenance after this rollout, until: baton group maintenance {group} --end"
+        ));
+    }
+}
+
 /// Waits for the end of a rollout that this command has started, or says how to wait for it later.
 pub async fn follow(
     caller: &Caller,
@@ -452,6 +462,9 @@ pub async fn follow(
     no_wait: bool,
     timeout: Duration,
 ) -> Outcome {
+    if format != Format::Json {
+        tell_why_unseen(caller, group).await;
+    }
     if !no_wait {
         return wait(caller, group, started.rollout, timeout).await;
     }

@@ -72,6 +72,11 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
             .maintenance
             .iter()
             .any(|open| open.node == *name && open.state == MaintenanceState::Failed);
+        if has_failed {
+            tell_line(&format!(
+                "{name} is out of service after failed work. Only the same command goes on there; before another one: baton return {name}"
+            ));
+        }
         let switches = [
             ("--reboot", arguments.reboot),
             ("--if-required", arguments.if_required),

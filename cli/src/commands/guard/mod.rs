@@ -45,7 +45,8 @@ const WORK_BYTES_MAX: usize = 200;
 ///
 /// If the command fails or is interrupted, the server stays out of service until `baton return`. Exit code: that of the
 /// command if it failed (128 and the signal's number if a signal ended it), 0 if the server is back, 4 if its services do
-/// not get ready, and 7 if the wait for the permit ended. With `--reboot`, it is 0 once the reboot is ordered.
+/// not get ready, and 7 if the wait for the permit ended. With `--reboot`, it is 0 once the reboot is ordered. With
+/// `--all`, a failed command gives 4.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// On a laptop: do it on each server of the group in turn, by your ssh and sudo. It stops at the first failure, and a repeat goes on from there.

@@ -57,7 +57,8 @@ fn a_site_of_files_without_a_balancer_shows_the_page_itself() {
         "baton group set web --min-healthy 1s && baton deploy --version v1 && baton group maintenance --reason move",
         0,
     );
-    typed(&lab, "printf v2 >index.html && baton deploy --version v2", 0);
+    let said = typed(&lab, "printf v2 >index.html && baton deploy --version v2", 0);
+    assert!(said.contains("web stays in maintenance"), "{said}");
     lab[LAPTOP].output("curl -s web1:8000 | grep 'Down for maintenance'");
     typed(&lab, "baton group maintenance --end", 0);
     assert_eq!(lab[LAPTOP].output("curl -s web1:8000"), "v2");

@@ -51,6 +51,8 @@ fn a_command_for_all_servers_stops_at_a_failure_and_goes_on_from_there() {
         "{said}"
     );
     assert_eq!(runs(), ["1", "1", "0"]);
+    let said = typed(&lab, "baton guard --all -- true", 4);
+    assert!(said.contains("baton return web2"), "{said}");
     lab["web2"].output("rm /tmp/fault");
     typed(&lab, command, 0);
     assert_eq!(runs(), ["1", "2", "1"]);
