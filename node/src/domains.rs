@@ -190,7 +190,7 @@ impl Front {
     /// Ends the site of a removed group with its grant, which a later group of this name must not inherit. A new grant waits for its group.
     async fn end(&mut self, node: &NodeHandle) -> Result<(), String> {
         let site = Mandate::load(&node.data_dir, &self.group).ok().flatten().and_then(|it| it.site);
-        if site.is_some_and(|it| it.behind.is_some() || !it.domains.is_empty()) {
+        if site.is_some_and(|site| site.serves()) {
             Grant::withdraw(&self.group)?;
         }
         self.follow(node, None, None).await.map(drop)
@@ -279,7 +279,12 @@ impl Front {
                 );
                 Some(site)
             }
-            None => before.clone().map(|it| Site { domains: Vec::new(), behind: None, ..it }),
+            None => before.clone().map(|it| Site {
+                domains: Vec::new(),
+                behind: None,
+                is_default_server: false,
+                ..it
+            }),
         };
         if site == before {
             return Ok(false);

@@ -311,7 +311,7 @@ async fn act(Cli { mut shared, command }: Cli) -> Result<ExitCode, Failed> {
         Command::Recover(arguments) => recover::run(shared, &arguments).await,
         Command::Daemon(arguments) => daemon::run(shared, *arguments).await,
         Command::Config(command) => config::run(shared, command).await,
-        Command::New(arguments) => new::run(shared, arguments),
+        Command::New(arguments) => new::run(shared, arguments).await,
         Command::Install(_) => install::run(shared, Cli::command()).await,
         Command::Package(arguments) => install::package(&arguments, &Cli::command()),
         Command::Connect(arguments) => connect::run(shared, arguments),

@@ -206,11 +206,11 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
     let client = shared.client();
     match command {
         Command::Set { names, options } => {
-            let group = options.group.clone().resolve(&client).await?;
+            let group = options.group.clone().resolve_own(&client).await?;
             options.set(shared, &group, ask_for(names)?).await
         }
         Command::Unset { names, group, activation } => {
-            let group = group.resolve(&client).await?;
+            let group = group.resolve_own(&client).await?;
             let known = client.variables(&group).await?;
             for name in names.iter().filter(|name| !known.iter().any(|it| it.name == **name)) {
                 tell_line(&format!("warning: {group} has no variable {name}"));
@@ -222,7 +222,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
         }
         Command::Undo { group, activation } => {
             let request = SettingsRequest { undo: true, ..Default::default() };
-            activation.change(shared, &group.resolve(&client).await?, request).await
+            activation.change(shared, &group.resolve_own(&client).await?, request).await
         }
         Command::Import { file, env_file, archive, options } => {
             if let Some(laptop) = &shared.laptop {
@@ -235,7 +235,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 )
                 .await;
             }
-            let group = options.group.clone().resolve(&client).await?;
+            let group = options.group.clone().resolve_own(&client).await?;
             if let Some(archive) = archive {
                 let parts = from_archive(
                     shared,

@@ -37,7 +37,7 @@ pub struct Arguments {
 
 /// Requests the restart, and waits for its end.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
-    let (caller, group) = (shared.caller(), &arguments.group.resolve(&shared.client()).await?);
+    let (caller, group) = (shared.caller(), &arguments.group.resolve_own(&shared.client()).await?);
     let started = baton_deploy::restart(&caller, group, arguments.node).await?;
     follow(&caller, shared.output, group, started, arguments.no_wait, arguments.timeout).await
 }

@@ -37,6 +37,9 @@ pub struct Arguments {
     /// Run the command on this server, over ssh with your own keys.
     #[arg(long = "server", aliases = ["on", "node"], value_name = "[USER@]SERVER", value_parser = destination)]
     on: Option<String>,
+    /// In a container, start the command itself, and not the image's entry point with the command as its arguments.
+    #[arg(long)]
+    bypass_entrypoint: bool,
     /// Command to run, with its arguments.
     #[arg(required = true, last = true)]
     command: Vec<OsString>,
@@ -54,18 +57,18 @@ impl Arguments {
 /// # Errors
 /// The command cannot be run.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Failed> {
-    let Arguments { group, on, command } = arguments;
+    let Arguments { group, on, bypass_entrypoint, command } = arguments;
     if let Some(laptop) = &shared.laptop {
         let server = match on {
             Some(host) => Arc::new(Remote::open(laptop.login_of(&host))?),
             None => server_of(laptop, group.clone()).await?,
         };
-        return relayed(&server, group, command).await;
+        return relayed(&server, group, bypass_entrypoint, command).await;
     }
     if let Some(host) = on {
-        return relayed(&Remote::connect(host.as_str())?, group, command).await;
+        return relayed(&Remote::connect(host.as_str())?, group, bypass_entrypoint, command).await;
     }
-    let group = group.resolve(&shared.client()).await?;
+    let group = group.resolve_own(&shared.client()).await?;
     match shared.client().environment(&group).await? {
         ServiceEnvironment::Systemd { unit, settings } => {
             run_in_unit(&unit, &settings, &[SHELL.map(OsString::from).into(), command].concat())
@@ -73,7 +76,9 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
         }
         ServiceEnvironment::Container { unit, settings, client, image } => {
             let input = if has_terminal() { "-it" } else { "-i" };
-            let words = client.into_iter().chain([input.to_owned(), image]).map(OsString::from);
+            let bypass = bypass_entrypoint.then(|| "--entrypoint=".to_owned());
+            let words = client.into_iter().chain(bypass).chain([input.to_owned(), image]);
+            let words = words.map(OsString::from);
             run_in_unit(&unit, &settings, &words.chain(command).collect::<Vec<_>>()).await
         }
         ServiceEnvironment::Shim { directory, mut variables, secrets_file } => {
@@ -150,11 +155,13 @@ fn cannot_run(error: &std::io::Error) -> Failed {
 async fn relayed(
     server: &Remote,
     group: GroupOption,
+    bypass_entrypoint: bool,
     command: Vec<OsString>,
 ) -> Result<ExitCode, Failed> {
     let words = ["run".to_owned()]
         .into_iter()
         .chain(group.group.map(|it| format!("--group={it}")))
+        .chain(bypass_entrypoint.then(|| "--bypass-entrypoint".to_owned()))
         .chain(["--".to_owned()]);
     Relay::new(words.map(OsString::from).chain(command))
         .with_input(Feed::Own)

@@ -72,6 +72,16 @@ impl Laptop {
         Ok(Some(Self { project, directory, is_named: true }))
     }
 
+    /// Returns the way to these servers.
+    pub fn of(project: Project) -> Self {
+        Self { project, directory: None, is_named: false }
+    }
+
+    /// Returns the servers as `baton connect` takes them.
+    pub fn hosts(&self) -> Vec<&str> {
+        self.project.hosts()
+    }
+
     /// Logs in to the first server that answers and whose daemon runs. If none runs, the first one with a login can say why.
     pub fn enter(&self) -> Result<Remote, Failed> {
         let (mut stopped, mut failures) = (None, Vec::new());

@@ -146,9 +146,21 @@ pub fn present_directory() -> Result<PathBuf, Failed> {
 
 /// Returns the servers of `mesh` for the present directory, or for the nearest one above it that has any.
 pub fn find(mesh: Option<&MeshName>) -> Result<Option<(PathBuf, Project)>, Failed> {
-    let (Some(path), Ok(present)) = (path(), present_directory()) else { return Ok(None) };
-    let mut projects = read(&path)?;
-    Ok(present.ancestors().find_map(|it| {
+    present_directory().map_or(Ok(None), |present| find_for(&present, mesh))
+}
+
+/// Returns all directories with their servers.
+pub fn all() -> Result<BTreeMap<PathBuf, Project>, Failed> {
+    path().map_or(Ok(BTreeMap::new()), |path| read(&path))
+}
+
+/// Like [`find`], for any directory.
+pub fn find_for(
+    directory: &Path,
+    mesh: Option<&MeshName>,
+) -> Result<Option<(PathBuf, Project)>, Failed> {
+    let mut projects = all()?;
+    Ok(directory.ancestors().find_map(|it| {
         let (directory, mut project) = projects.remove_entry(it)?;
         Some((directory, project.chosen(mesh).clone())).filter(|(_, it)| !it.entries.is_empty())
     }))

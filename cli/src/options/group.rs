@@ -21,6 +21,21 @@ impl GroupOption {
         self.resolve_for(client, project_service().as_ref()).await
     }
 
+    /// Like [`Self::resolve`], for a command that could harm the service of another project: its group must be named.
+    pub async fn resolve_own(self, client: &Client) -> Result<GroupName, Failed> {
+        let (Some(service), None, None) = (project_service(), &self.group, client.remote()) else {
+            return self.resolve(client).await;
+        };
+        let groups = client.groups().await?;
+        let name = self.among_for(&groups, Some(&service))?;
+        match other_service(&groups, &name, &service) {
+            None => Ok(name),
+            Some(other) => Err(Failed::refused(format!(
+                "{name} runs {other}, and this project is {service}. {OWN_GROUP}. If you mean {name}, add -g {name}"
+            ))),
+        }
+    }
+
     /// Like [`Self::resolve`], for the project of this service.
     pub async fn resolve_for(
         self,
@@ -50,6 +65,19 @@ impl GroupOption {
         );
         self.group.map_or_else(|| choose(&groups, service.map(ServiceName::as_str)), Ok)
     }
+}
+
+/// Advice for a project that is about to land in the group of another one.
+pub const OWN_GROUP: &str = "For the commands that give it a group of its own: baton new --dry-run";
+
+/// Returns the service that a group runs, if no group runs that of the project.
+pub fn other_service<'a>(
+    groups: &'a [GroupView],
+    name: &GroupName,
+    service: &ServiceName,
+) -> Option<&'a str> {
+    let has_own = groups.iter().any(|group| group.service.as_deref() == Some(service.as_str()));
+    groups.iter().find(|group| group.name == name.as_str() && !has_own)?.service.as_deref()
 }
 
 /// Chooses among groups with their services. One that has none yet may be meant for any project, such as a new `production` beside

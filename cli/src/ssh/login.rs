@@ -43,7 +43,7 @@ impl Login {
     }
 
     /// Returns the command with which a person can log in.
-    fn command(&self) -> String {
+    pub fn command(&self) -> String {
         let is_plain = |c: char| c.is_alphanumeric() || "@%+=:,./~_-".contains(c);
         let word = |word: String| if word.chars().all(is_plain) { word } else { quoted(&word) };
         let options = self.options().into_iter().chain([self.destination.clone()]);

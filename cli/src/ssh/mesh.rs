@@ -143,6 +143,8 @@ pub enum Step {
     Convert(GroupName, Target, Box<Proposal>),
     /// Gives the setup of each server that answers.
     LocalSetups,
+    /// Gives the ports at which programs of this server listen.
+    ListeningPorts,
     /// Gives the document of a group.
     Document(GroupName),
     /// Gives the effect of another one.
@@ -173,6 +175,10 @@ impl Step {
             Self::Deployers => json!(shared.client().deployers().await?),
             Self::LetDeploy(key, group) => {
                 json!(credential::let_deploy(&caller, key, &group).await?)
+            }
+            Self::ListeningPorts => {
+                let sockets = baton_host::tcp_table::listening().map_err(Failed::error)?;
+                json!(Vec::from_iter(sockets.iter().map(|socket| socket.local.port())))
             }
             Self::Document(group) => json!(caller.client.document(&group).await?),
             Self::Preview(request) => {

@@ -164,6 +164,8 @@ routes! {
     GET "/v1/groups/{group}/variables" variables(group) -> Vec<VariableView>;
     "Write the variables for a build into a file of root, if there are any"
     POST "/v1/groups/{group}/build-variables" build_variables(group) -> Option<PathBuf>;
+    "Write the variables of the service into a file of root, for the check of a build. Only a server of the group does that"
+    POST "/v1/groups/{group}/service-variables" service_variables(group) -> PathBuf;
     "Compare earlier builds with one for a group"
     GET "/v1/groups/{group}/builds" builds(group) -> Builds;
     "Ask servers whether they have what a release needs"

@@ -143,6 +143,18 @@ pub struct SettingsView {
     pub pending: BTreeSet<String>,
 }
 
+impl SettingsView {
+    /// Returns whether the balancers serve the group without a domain.
+    pub fn is_default_server(&self) -> bool {
+        self.site.as_ref().is_some_and(|site| site.default_server) && self.domains.names.is_empty()
+    }
+
+    /// Returns whether baton writes the whole site on the balancers.
+    pub fn has_balancer_site(&self) -> bool {
+        self.is_default_server() || !self.domains.names.is_empty()
+    }
+}
+
 /// Effect of a group's settings on its servers. A server that does not answer, or has an older baton, says nothing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Effects {

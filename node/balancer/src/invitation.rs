@@ -17,6 +17,7 @@ use baton_api::systemctl::systemctl;
 use baton_files::access::Access;
 use baton_host::config::Config;
 use baton_host::line_files;
+use baton_host::preparation_records::{self, Unfinished};
 
 /// Configuration of HAProxy on Debian and on Red Hat.
 const HAPROXY_FILE: &str = "/etc/haproxy/haproxy.cfg";
@@ -115,7 +116,6 @@ fn arguments(config: &Config, group: &GroupName) -> Result<Vec<&'static str>, St
     let by_hand = format!(
         "baton lb nginx -g {group} --apply, or: baton lb haproxy -g {group} --apply {HAPROXY_FILE}"
     );
-    let runs = |unit| systemctl(&["is-active", "--quiet", unit]).is_ok();
     match (runs("nginx"), runs("haproxy")) {
         (true, _) if Grant::load(group)?.is_some_and(|it| it.behind.is_some()) => {
             Ok(vec!["nginx", "--apply"])
@@ -131,11 +131,25 @@ fn arguments(config: &Config, group: &GroupName) -> Result<Vec<&'static str>, St
         (true, true) => {
             Err(format!("both nginx and HAProxy run there. Choose one, and run there: {by_hand}"))
         }
-        (false, false) => Err(
-            "neither nginx nor HAProxy runs there. Install or start one of them, and repeat this command"
-                .to_owned(),
-        ),
+        (false, false) => Err(format!(
+            "neither nginx nor HAProxy runs there. Start one of them, and repeat this command. Or let baton set up nginx: baton group create {group} --default-server"
+        )),
     }
+}
+
+fn runs(unit: &str) -> bool {
+    systemctl(&["is-active", "--quiet", unit]).is_ok()
+}
+
+/// Returns whether this server runs no balancer that a person has set up, so that baton may set up nginx for a group. Blocks.
+pub fn is_bare(group: &GroupName) -> bool {
+    // An earlier command may have ended after it has started nginx.
+    let has_begun = || {
+        let unfinished = preparation_records::load::<Unfinished>(&Unfinished::path(group));
+        unfinished.ok().flatten().is_some_and(|record| record.has_new_nginx)
+            || Grant::load(group).ok().flatten().is_some_and(|grant| grant.is_default_server)
+    };
+    !runs("haproxy") && (!runs("nginx") || has_begun())
 }
 
 fn has_backend(file: &Path, group: &GroupName) -> bool {

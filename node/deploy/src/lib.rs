@@ -3,11 +3,12 @@
 //! ssh, `--remote` and `follow` all take the way of [`begin`]. They differ only in the key that signs.
 //!
 //! * [`input`]: what is deployed; [`plan`]: what that would do; `release`: makes the release, by [`seeding`]; [`orders`]: start and steer the rollout; [`wait`]: follows it
-//! * `omissions`: files of the source that the service will not see; `turn`, `queue`: wait for other builds, and for other rollouts; `repetition`: recognizes a repeated command
+//! * `checks`: what would fail in a release; `omissions`: files of the source that the service will not see; `turn`, `queue`: wait for other builds, and for other rollouts; `repetition`: recognizes a repeated command
 //! * [`build`]: runs the `[build]` of a source; [`job`]: lets that outlast the command, on the right server
 //! * [`remote`]: finished files from a machine outside the mesh, which has [`signed`] them itself; [`follow`]: deploys each push
 
 pub mod build;
+mod checks;
 mod exposure;
 pub mod follow;
 pub mod input;

@@ -14,7 +14,7 @@ use baton_source::Source;
 use crate::build::{self, Built, Wanted};
 use crate::repetition::Preflight;
 use crate::turn::Turn;
-use crate::{Request, omissions, seeding};
+use crate::{Request, checks, omissions, seeding};
 
 /// Time for which finished files wait for the command of their key, and the times that it may be lost again while they are packed.
 const RETURNS_WITHIN: Duration = Duration::from_secs(3600);
@@ -57,7 +57,10 @@ pub(crate) async fn make(
     };
     let built = match preflight.repeated_release(caller, request, &source).await? {
         Some(release) => Built::Release(release),
-        None => build::run(caller, &source, Wanted { key, ..request.wanted() }).await?,
+        None => {
+            checks::of_sources(caller, &request.group, &source.path).await;
+            build::run(caller, &source, Wanted { key, ..request.wanted() }).await?
+        }
     };
     let release = match built {
         Built::Release(release) => release,
@@ -65,6 +68,10 @@ pub(crate) async fn make(
             if let Some(turn) = turn.as_ref().filter(|_| files.record.is_some()) {
                 turn.check_overtaken(caller, &request.group).await?;
             }
+            checks::of_files(caller, &request.group, &files.path).inspect_err(|_| {
+                // The next attempt usually differs only in its command.
+                turn.iter().for_each(|_| files.keep_installed(caller));
+            })?;
             omissions::tell(caller, &request.group, &files.path, false);
             let seed = SeedRequest {
                 source: files.path.clone(),

@@ -16,7 +16,7 @@ use baton_protocol::slot::{InstanceName, Slot};
 use super::container::Container;
 use super::container::volumes::{self, Volumes};
 use super::directory::{Draft, Notes};
-use super::kind::ServiceKind;
+use super::kind::{ServiceKind, Start};
 use super::offer::SharedOffer;
 use super::preparation::Sharing;
 use super::secrets::Secrets;
@@ -215,6 +215,7 @@ impl Launcher {
             .conversion()?
             .filter(|_| spec.needs_own_unit())
             .map(|conversion| conversion.complete(spec));
+        let is_converted = self.config.converted.is_some();
         let mut spec =
             fill(completed.as_ref().unwrap_or(spec), &vars).map_err(|it| it.to_string())?;
         self.add_variables(&mut spec, &given);
@@ -225,10 +226,13 @@ impl Launcher {
         let port = port.filter(|_| kind.has_process());
         let listen = listen.or(port.map(|port| (Ipv4Addr::UNSPECIFIED, port).into()));
         let tree = self.store.tree(release).map_err(|it| it.to_string())?;
+        let seen = if systemd::runs_this_process() { &self.config.unit.directory } else { &tree };
         if spec.has_runtime {
-            let seen =
-                if systemd::runs_this_process() { &self.config.unit.directory } else { &tree };
             runtime::put_first(&mut spec, &tree, seen);
+        }
+        // An adopted unit keeps its own search path, and PHP gets none.
+        if !spec.run.command.is_empty() && kind.start() != Start::DropIn && !is_converted {
+            runtime::add_node_programs(&mut spec, &tree, seen);
         }
         let header = self.store.header(release).map_err(|it| it.to_string())?;
         let header = header.header().map_err(|it| it.to_string())?;

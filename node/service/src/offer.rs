@@ -52,6 +52,11 @@ impl SharedOffer {
         self.get().proxies
     }
 
+    /// Returns the main domain of the group.
+    pub(crate) fn domain(&self) -> Option<String> {
+        self.0.borrow().domain.as_ref().map(ToString::to_string)
+    }
+
     /// Returns whether containers get volumes that baton names.
     pub(crate) fn keeps_volumes(&self) -> bool {
         self.get().keeps_volumes

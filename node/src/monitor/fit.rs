@@ -124,8 +124,11 @@ impl Question {
                 || definition.behind.is_none()
                 || grant.as_ref().is_some_and(|grant| grant.behind == definition.behind),
             !balances
-                || grant.map(|grant| grant.domains).unwrap_or_default()
-                    == definition.domains.clone().unwrap_or_default(),
+                || grant.map(|grant| (grant.domains, grant.is_default_server)).unwrap_or_default()
+                    == (
+                        definition.domains.clone().unwrap_or_default(),
+                        definition.site.default_server,
+                    ),
             hops(definition, (serves, balances))
                 .iter()
                 .all(|hop| hop.differing(group, &definition.site).is_empty()),
@@ -136,6 +139,7 @@ impl Question {
             listening: listening.filter(|port| of_slots(ports).contains(&Some(*port))).collect(),
             is_prepared: !checks.contains(&false),
             is_adopted: settings.unit.is_adopted(),
+            is_bare: balances && baton_balancer::invitation::is_bare(group),
             ..ServerFit::default()
         })
     }
@@ -143,6 +147,9 @@ impl Question {
 
 /// Returns the places of a server's nginx, given whether it serves a group and whether it balances it.
 pub(super) fn hops(definition: &Definition, role: (bool, bool)) -> Vec<Hop> {
-    let has_domains = definition.domains.as_ref().is_some_and(|domains| !domains.names.is_empty());
-    Hop::all(definition.layout.kind, (has_domains, definition.behind.is_some()), role)
+    Hop::all(
+        definition.layout.kind,
+        (definition.has_balancer_site(), definition.behind.is_some()),
+        role,
+    )
 }

@@ -68,6 +68,7 @@ pub(super) fn all() -> Api {
         .add(routes::change_settings(), settings::change)
         .add(routes::variables(), settings::variables)
         .add(routes::build_variables(), settings::build_variables)
+        .add(routes::service_variables(), settings::service_variables)
         .add(routes::builds(), settings::builds)
         .add(routes::effects(), settings::effects)
         .add(routes::server_data(), members::data)

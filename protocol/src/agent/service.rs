@@ -30,6 +30,9 @@ pub enum ProbeFailure {
     /// The service gives no answer, or a bad one. The text may quote that answer.
     #[error("{0}")]
     Other(String),
+    /// The service answers as one does that wants another host name or scheme: with a redirect, 400, 403 or 421.
+    #[error("{0}")]
+    Rejected(String),
 }
 
 impl From<String> for ProbeFailure {

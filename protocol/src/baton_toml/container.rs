@@ -6,6 +6,8 @@ use core::num::NonZeroU16;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::Field;
+
 /// Options of `docker run` and `podman run` that a release may use. Those that end with `=` take any value.
 const HARMLESS: [&str; 9] = [
     "--init",
@@ -35,6 +37,9 @@ pub struct ContainerSpec {
     pub cpus: Option<String>,
     /// Further options for the engine.
     pub arguments: Vec<String>,
+    /// Whether tasks, jobs, workers and `baton run` start their commands themselves, and not as arguments of the entry point.
+    #[serde(with = "Field::<6>")]
+    pub bypass_entrypoint: bool,
 }
 
 /// Why a release cannot run in a container.

@@ -134,6 +134,11 @@ impl Group {
         named.map_or(&[], |it| &it.names)
     }
 
+    /// Returns whether baton writes the whole site on the group's balancers.
+    pub fn has_balancer_site(&self) -> bool {
+        self.settings.definition.as_ref().is_some_and(|definition| definition.has_balancer_site())
+    }
+
     /// Returns the outer balancer, if each server of the group has its own nginx.
     pub fn behind(&self) -> Option<&Behind> {
         self.settings.definition.as_ref()?.behind.as_ref()

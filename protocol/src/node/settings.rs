@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::domain::Domain;
 use crate::fleet::closed::ClosedLater;
 use crate::fleet::command::Command;
 use crate::fleet::event::Refusal;
@@ -48,6 +49,8 @@ pub struct Offer {
     pub keeps_volumes: bool,
     /// Hosts of each balancer whose headers the service may believe.
     pub proxies: Vec<Vec<String>>,
+    /// Main domain of the group.
+    pub domain: Option<Domain>,
     /// Paths that stay closed with earlier releases; `None` before the log is known, and in a mesh that can have no site.
     pub closed_later: Option<ClosedLater>,
 }
@@ -69,6 +72,7 @@ struct OfferSource {
     lacks_keys: bool,
     keeps_volumes: bool,
     proxies: Vec<Vec<String>>,
+    domain: Option<Domain>,
     closed_later: Option<ClosedLater>,
 }
 
@@ -108,9 +112,14 @@ impl Node {
             usual: open(wanted.usual),
             keeps_volumes: self.keeps_volumes(),
             proxies: self.fleet().trusted_proxies(group, self.config.node),
+            domain: self.main_domain(group),
             closed_later: self.closed_later(group),
             on_trial: wanted.on_trial.map(|(release, id)| (release, open(id))),
         }
+    }
+
+    fn main_domain(&self, group: &GroupName) -> Option<Domain> {
+        self.fleet().groups().get(group)?.domains().first().cloned()
     }
 
     fn keeps_volumes(&self) -> bool {
@@ -130,6 +139,7 @@ impl Node {
                 lacks_keys: !is_open,
                 keeps_volumes: self.keeps_volumes(),
                 proxies: self.fleet().trusted_proxies(&name, self.config.node),
+                domain: self.main_domain(&name),
                 closed_later: self.closed_later(&name),
             };
             if self.settings.offered.insert(name.clone(), source.clone()).unwrap_or_default()
@@ -178,7 +188,12 @@ impl Node {
         self.fleet().build_variables(group, &self.holders())
     }
 
-    /// Returns these variables for another server; `None` unless it is the group's builder.
+    /// Returns the variables that the next release of a group gets; `None` unless this node runs the group, and can read all.
+    pub fn service_variables(&self, group: &GroupName) -> Option<BTreeMap<String, Secret>> {
+        self.fleet().service_variables(group, self.config.node, &self.holders())
+    }
+
+    /// Returns the variables of a build for another server; `None` unless it is the group's builder.
     pub fn variables_for_builder(
         &self,
         group: &GroupName,

@@ -16,6 +16,7 @@ mod deployments;
 mod documents;
 mod domains;
 mod first_steps;
+mod first_tries;
 mod from_a_server;
 mod gallery;
 mod generated_units;

@@ -45,6 +45,7 @@ pub async fn run(
     site.check_beside(&document)?;
     document.own_certificate &= !document.domains.is_empty();
     let change = Change {
+        is_default_chosen: false,
         group: document.name.clone(),
         source: Source::File(Box::new(document)),
         options: Options::beside_file(site),

@@ -53,6 +53,8 @@ pub struct Change {
     pub source: Source,
     pub options: Options,
     pub approval: Approval,
+    /// Whether baton has added `--default-server` to the options.
+    pub is_default_chosen: bool,
 }
 
 /// Change beside the present document.
@@ -64,6 +66,10 @@ pub struct Proposal {
 }
 
 impl Change {
+    pub fn new(group: GroupName, source: Source, options: Options, approval: Approval) -> Self {
+        Self { group, source, options, approval, is_default_chosen: false }
+    }
+
     pub fn is_file(&self) -> bool {
         matches!(self.source, Source::File(_))
     }
@@ -178,7 +184,8 @@ impl Change {
             .map(|generation| format!("--seen-generation={generation}"));
         let relay = Relay::typed()?
             .with_option("--builder", self.options.builder.as_deref())
-            .with_further(seen);
+            .with_further(seen)
+            .with_further(self.is_default_chosen.then(|| "--default-server".to_owned()));
         Ok(match &self.source {
             Source::File(document) => relay.with_input(Feed::Text(document.to_toml())),
             _ => relay,
@@ -232,6 +239,9 @@ pub fn check_front(
         return refuse(
             "a balancer needs servers and their port: add --servers and --port".to_owned(),
         );
+    }
+    if after.site.default_server && !before.site.default_server && after.balancers.is_empty() {
+        return refuse("--default-server is a site on a balancer: add --balancer".to_owned());
     }
     let is_first_pair = before.second_port.is_none()
         && after.second_port.is_some()

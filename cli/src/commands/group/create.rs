@@ -36,7 +36,7 @@ pub struct Arguments {
 }
 
 pub async fn run(shared: &Shared, Arguments { group, options, approval }: Arguments) -> Outcome {
-    let change = Change { group, source: Source::Create, options, approval };
+    let change = Change::new(group, Source::Create, options, approval);
     change
         .run(shared, &Mesh::of(shared)?, async |change, applied| {
             report(shared, change, applied).await

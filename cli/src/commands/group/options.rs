@@ -51,6 +51,9 @@ pub struct Options {
     vars: Vec<(String, String)>,
     #[command(flatten, next_help_heading = "Site")]
     pub site: DomainOptions,
+    /// Let nginx on the balancers serve the group without a domain: by HTTP, for each name that no other site has [default: true if neither nginx nor HAProxy runs on the group's first balancers].
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
+    pub default_server: Option<bool>,
     #[command(flatten)]
     pub outer: BehindOptions,
     /// How long nginx waits for the service during a request, or none for the default of 1h.
@@ -107,6 +110,7 @@ impl Options {
         let values = [
             self.kind.is_some(),
             self.port.is_some(),
+            self.default_server.is_some(),
             self.request_timeout.is_some(),
             self.max_upload.is_some(),
             !self.cdn.is_empty(),
@@ -158,7 +162,11 @@ impl Options {
             (document.domains, document.own_certificate) =
                 (domains.names, domains.has_own_certificate);
         }
+        let can_be_default = document.domains.is_empty()
+            && document.behind.is_empty()
+            && !document.balancers.is_empty();
         let site = &mut document.site;
+        site.default_server = self.default_server.unwrap_or(site.default_server && can_be_default);
         site.request_timeout =
             self.request_timeout.as_ref().map_or(site.request_timeout, |time| time.0);
         site.max_upload = self.max_upload.as_ref().map_or(site.max_upload, |size| size.0);

@@ -112,11 +112,14 @@ impl Change {
         let fronts = Vec::from_iter(if self.is_file() {
             &unset | &(&after.balancers - &before.balancers)
         } else {
-            options.balancers()
+            // An earlier command may have named a balancer that has had no nginx.
+            let is_new_site = after.site.default_server && !before.site.default_server;
+            unset.into_iter().filter(|_| is_new_site).chain(options.balancers()).collect()
         });
         let has_front = !fronts.is_empty()
             || options.site.are_given()
-            || before.served_domains() != after.served_domains();
+            || before.served_domains() != after.served_domains()
+            || before.site.default_server != after.site.default_server;
         if has_front && preview.differences.is_empty() && !after.domains.is_empty() {
             // A repeated command lets each balancer look at its certificates again.
             client
@@ -243,12 +246,18 @@ impl Change {
         {
             lines.push(format!("{group} keeps {}. To take a balancer out, name the others: baton group set {group} --balancer SERVER", listed(&before.balancers)));
         }
-        let has_site = !after.domains.is_empty()
+        let has_site = after.has_balancer_site()
             || !after.behind.is_empty()
             || after.kind.is_some_and(GroupKind::is_site);
+        if after.site.default_server && !before.site.default_server {
+            lines.push(format!(
+                "{} serves {group} by HTTP at port 80. For HTTPS: baton group set {group} --domain DOMAIN",
+                listed(&after.balancers)
+            ));
+        }
         if before.site != after.site
             && after.site != Default::default()
-            && (!has_site || (after.domains.is_empty() && !after.balancers.is_empty()))
+            && (!has_site || (!after.has_balancer_site() && !after.balancers.is_empty()))
         {
             tell_line(&format!(
                 "warning: the site's settings reach only an nginx whose site baton writes, and {group} has neither --domain nor --behind. Set them in your own balancer"

@@ -6,17 +6,20 @@ use baton_api::exit::Failed;
 use baton_api::fix::Fix;
 use baton_api::settings::SettingsView;
 use baton_api::view::Status;
+use baton_protocol::fleet::document::Document;
 use baton_protocol::fleet::document::preview::Removal;
 use baton_protocol::fleet::settings::definition::GroupKind;
 use baton_protocol::fleet::settings::lines::Lines;
 use baton_protocol::id::NodeName;
+use baton_protocol::level::Level;
 use baton_provision::preparation::{Blueprint, Role};
 
 use super::builder;
-use super::change::{Change, Proposal};
+use super::change::{Change, Proposal, Source};
 use super::consent::{has_work, listed};
 use crate::laptop::relay;
 use crate::options::domain::certificate_among;
+use crate::options::group::{OWN_GROUP, other_service};
 use crate::options::shared::Shared;
 use crate::provision::lines::{LineSource, is_silent};
 use crate::provision::preparation::{self, Server};
@@ -81,7 +84,7 @@ impl Proposal {
         for name in after
             .balancers
             .iter()
-            .filter(|_| !after.domains.is_empty() || !before.domains.is_empty())
+            .filter(|_| after.has_balancer_site() || before.has_balancer_site())
         {
             roles.entry(name.clone()).or_default().has_domains = true;
         }
@@ -109,7 +112,12 @@ impl Change {
             .options
             .builder
             .take_if(|host| host != builder::NONE && self.approval.consent.prepares());
-        let proposal = self.propose(mesh, &status).await?;
+        let mut proposal = self.propose(mesh, &status).await?;
+        self.check_project(&proposal, &status)?;
+        if self.lacks_site(&proposal, &status) {
+            (self.options.default_server, self.is_default_chosen) = (Some(true), true);
+            proposal = self.propose(mesh, &status).await?;
+        }
         let Proposal { before, after, preview, .. } = &proposal;
         let mut blueprint = Blueprint {
             settings: SettingsView::for_preparation(after),
@@ -235,6 +243,43 @@ impl Change {
             self.options.builder = Some(builder.name);
         }
         Ok(Prepared { proposal, lines: own })
+    }
+
+    /// Refuses a `group create` by which a second project would change the group of the first one, so that its domain shows that one.
+    fn check_project(
+        &self,
+        Proposal { before, after, .. }: &Proposal,
+        status: &Status,
+    ) -> Result<(), Failed> {
+        let site = |it: &Document| (it.domains.clone(), it.port, it.kind);
+        let is_meant = matches!(self.source, Source::Create) && site(before) != site(after);
+        let (Some(service), group) = (relay::project_service().filter(|_| is_meant), &self.group)
+        else {
+            return Ok(());
+        };
+        other_service(&status.groups, group, &service).map_or(Ok(()), |other| {
+            Err(Failed::refused(format!(
+                "{group} runs {other}, and this project is {service}. {OWN_GROUP}. To change {group}: baton group set {group}"
+            )))
+        })
+    }
+
+    /// Returns whether the command names the first balancers of a group, and no site could lead from there to the group.
+    ///
+    /// A later balancer gets no site unasked, because the site of a person on the earlier ones may close paths.
+    fn lacks_site(&self, Proposal { after, preview, .. }: &Proposal, status: &Status) -> bool {
+        let is_first = status.group(&self.group).is_none_or(|view| {
+            view.watchers.is_empty() && view.front.off.is_empty() && view.front.lost.is_empty()
+        });
+        let has_port_80 = after.port == Some(80) && !after.balancers.is_disjoint(&after.servers);
+        is_first
+            && self.approval.consent.prepares()
+            && self.options.default_server.is_none()
+            && !self.options.balancers().is_empty()
+            && after.balancers.is_subset(&preview.bare)
+            && !after.has_balancer_site()
+            && !has_port_80
+            && status.level.as_ref().is_some_and(|level| Level(level.mesh) >= Level::SIXTH)
     }
 
     /// Returns the servers whose preparation the command is about, each with those of its roles.

@@ -182,7 +182,7 @@ pub async fn run(shared: &Shared, arguments: SetArguments) -> Outcome {
     vars.extend(arguments.unset_vars.into_iter().map(|name| (name, None)));
     let unkept = BTreeSet::from_iter(arguments.unset_persist.iter().map(|path| kept_path(path)));
     let source = Source::Set(Box::new(policy.clone()), unkept.clone());
-    let change = Change { group, source, options: arguments.options, approval: arguments.approval };
+    let change = Change::new(group, source, arguments.options, arguments.approval);
     let report = async |change: &Change, Applied { proposal, lines, served, .. }| {
         let group = &change.group;
         lines.into_iter().for_each(|line| shared.tell(|| line));

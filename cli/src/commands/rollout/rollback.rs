@@ -59,7 +59,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         ("--allow-downtime", allow_downtime),
     ])?;
     let caller = shared.caller();
-    let group = group.resolve(&caller.client).await?;
+    let group = group.resolve_own(&caller.client).await?;
     let last = latest(shared, &group).await?;
     if last.leader.is_none() {
         tell_line(

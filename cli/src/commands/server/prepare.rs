@@ -199,7 +199,7 @@ async fn from_mesh(shared: &Shared, group: &GroupName) -> Result<(SettingsView, 
         .await?
         .iter()
         .any(|node| node.name == own && node.groups.iter().any(|name| name == group.as_str()));
-    let has_domains = settings.balancers.contains(&own) && !settings.domains.names.is_empty();
+    let has_domains = settings.balancers.contains(&own) && settings.has_balancer_site();
     let serves = is_member || settings.servers.contains(&own) || !has_domains;
     if let Some(kind) = settings.kind.filter(|_| !serves) {
         tell_line(&format!(

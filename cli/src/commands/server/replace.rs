@@ -180,7 +180,7 @@ async fn request(
     let role = Role {
         serves: old.serves,
         builds: old.builds,
-        has_domains: old.balances && !settings.domains.names.is_empty(),
+        has_domains: old.balances && settings.has_balancer_site(),
     };
     let others = settings.balancers.iter().filter(|name| {
         *name != old.server.as_str() && role.has_domains && settings.domains.has_own_certificate

@@ -42,8 +42,8 @@ const SERVERS_AT_ONCE: usize = 8;
 const GROUPS_WITHIN: Duration = Duration::from_secs(8);
 
 /// Next step if no server says yet what it runs.
-const NEXT: &str = "next: baton adopt UNIT -g GROUP, if your service runs under systemd already (for a container: --container NAME). Otherwise: \
-                    baton group create GROUP --servers SERVER,… --port PORT --balancer SERVER";
+const NEXT: &str = "next, in your project's directory: baton new. Or, if your service runs under systemd already: baton adopt UNIT -g GROUP (for a \
+                    container: --container NAME)";
 
 /// Runs tasks, a few at a time. Returns the results and the failures, both in the order of the tasks.
 async fn run_all<T, F>(tasks: Vec<F>) -> (Vec<T>, Vec<Failed>)

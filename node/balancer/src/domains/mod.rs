@@ -40,6 +40,9 @@ pub struct Grant {
     /// Outer balancer whose requests nginx passes to this server's own slots.
     #[serde(default)]
     pub behind: Option<Behind>,
+    /// Whether the site gets each request at port 80 for which nginx has no other one.
+    #[serde(default)]
+    pub is_default_server: bool,
     /// Form of the site that root has seen.
     #[serde(default)]
     pub edition: Edition,
@@ -142,12 +145,20 @@ pub struct Site {
     /// Outer balancer, if nginx serves only its own server.
     #[serde(default)]
     pub behind: Option<Behind>,
+    /// Whether the site gets each request at port 80 for which nginx has no other one.
+    #[serde(default)]
+    pub is_default_server: bool,
     /// Form of the site.
     #[serde(default)]
     pub edition: Edition,
 }
 
 impl Site {
+    /// Returns whether any request leads through the site to its group.
+    pub fn serves(&self) -> bool {
+        self.behind.is_some() || self.is_default_server || !self.domains.is_empty()
+    }
+
     /// Returns the site for a grant, without domains and other balancers.
     pub fn empty(grant: &Grant) -> Self {
         Self {
@@ -157,6 +168,7 @@ impl Site {
             has_ipv6: TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok(),
             has_http2_directive: crate::nginx::has_http2_directive(),
             behind: None,
+            is_default_server: false,
             edition: grant.edition,
         }
     }
@@ -172,6 +184,7 @@ impl Site {
             file: grant.file.clone(),
             domains: grant.domains.names.iter().map(with_certificate).collect(),
             behind: grant.behind.clone(),
+            is_default_server: grant.is_default_server,
             edition: grant.edition,
             ..self
         }

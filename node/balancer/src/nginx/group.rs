@@ -127,9 +127,7 @@ impl Group {
     /// Whether baton writes a site of the present form for the group.
     fn has_contract(&self) -> bool {
         let site = self.mandate.as_ref().ok().and_then(|mandate| mandate.site.as_ref());
-        site.is_some_and(|site| {
-            site.edition == Edition::Second && (site.behind.is_some() || !site.domains.is_empty())
-        })
+        site.is_some_and(|site| site.edition == Edition::Second && site.serves())
     }
 
     /// Returns the directory of a person's lines for that site.

@@ -50,6 +50,9 @@ pub(super) fn files(
             format!("{text}server {{\n    {listen}\n    {lines}\n    {served}\n}}\n"),
         )];
     }
+    if site.is_default_server {
+        let _ = writeln!(text, "server {{\n    {}\n    {served}\n}}", listen("80 default_server"));
+    }
     let (port, http2) = match site.has_http2_directive {
         true => ("443 ssl", "http2 on;\n    "),
         false => ("443 ssl http2", ""),
@@ -123,7 +126,8 @@ pub fn preview(group: &GroupName, grant: &Grant) -> String {
         (domain.clone(), Some((pair, "its checksum".to_owned())))
     };
     let domains = Vec::from_iter(grant.domains.names.first().map(with_certificate));
-    let site = Site { domains, behind: grant.behind.clone(), ..Site::empty(grant) };
+    let (behind, is_default_server) = (grant.behind.clone(), grant.is_default_server);
+    let site = Site { domains, behind, is_default_server, ..Site::empty(grant) };
     let (upstream, own, sources) =
         (own_upstream(group), OwnLines::read(&own_lines(group)), Sources::new());
     let contract = (grant.edition == Edition::Second)

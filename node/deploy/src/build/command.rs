@@ -98,7 +98,7 @@ impl<'a> Shell<'a> {
     ) -> Result<BTreeMap<String, String>, Failed> {
         let (job, mut script) = (self.job, SCRIPT.to_owned());
         let mut settings = Vec::from_iter(SETTINGS.map(str::to_owned));
-        settings.extend(self.own_settings(files));
+        settings.extend(self.confinement().into_iter().chain(self.own_settings(files)));
         if step == Step::Build {
             script = format!("{script}\n{COPY_LINKED}");
             settings.push(format!("Environment=BATON_VERSION={}", job.version));
@@ -120,21 +120,43 @@ impl<'a> Shell<'a> {
         Ok(versions)
     }
 
-    /// Returns the settings that differ from build to build.
-    fn own_settings(&self, files: &Path) -> [String; 9] {
-        let (home, directory) = (self.home(), self.directory.display());
+    /// Returns the settings of a step that sees the finished build, and can neither write there nor reach a network.
+    pub(super) fn sealed_settings(&self) -> Vec<String> {
+        let own = [
+            "PrivateNetwork=yes".to_owned(),
+            // This also holds where systemd may not make a network namespace. asyncio needs a pair of sockets.
+            "RestrictAddressFamilies=AF_UNIX".to_owned(),
+            "Environment=HOME=/tmp".to_owned(),
+            format!(
+                "BindReadOnlyPaths={}:{}",
+                self.job.checkout.display(),
+                self.directory.display()
+            ),
+        ];
+        SETTINGS.map(str::to_owned).into_iter().chain(self.confinement()).chain(own).collect()
+    }
+
+    /// Returns the user and the directory of each step, and hides the daemon from it.
+    fn confinement(&self) -> [String; 4] {
         [
             format!("User={}", self.user),
+            format!("InaccessiblePaths=-{}", self.caller.socket.display()),
+            format!("TemporaryFileSystem={}:ro", self.caller.data_dir.display()),
+            format!("WorkingDirectory={}", self.directory.display()),
+        ]
+    }
+
+    /// Returns the settings that differ from build to build.
+    fn own_settings(&self, files: &Path) -> [String; 5] {
+        let (home, directory) = (self.home(), self.directory.display());
+        [
             format!("CacheDirectory={CACHE}/{}", self.job.group),
             format!("Environment=HOME={}", home.display()),
             // Before version 19, Java takes the home from the user's entry, which has none. Maven and Gradle write there.
             format!("Environment=JAVA_TOOL_OPTIONS=-Duser.home={}", home.display()),
             // Python then writes bytecode that stays valid on other servers, where the files have other times.
             format!("Environment=SOURCE_DATE_EPOCH={}", since_1970().as_secs()),
-            format!("InaccessiblePaths=-{}", self.caller.socket.display()),
-            format!("TemporaryFileSystem={}:ro", self.caller.data_dir.display()),
             format!("BindPaths={}:{directory}", files.display()),
-            format!("WorkingDirectory={directory}"),
         ]
     }
 

@@ -6,6 +6,7 @@
 //! * `command`, `image`: the two kinds of builds; `layers`: removes what an engine no longer needs
 //! * `needs`: asks the servers beforehand; `runtime`: installs those of `[runtime]`
 //! * `install`: the step for runtimes and dependencies; `installed`: keeps its result for later builds
+//! * `inspection`: asks the framework of a finished build for its settings
 //! * `unit`: runs either kind, within limits; `guard`: cleans up after it; `taint`: forgets what a revoked key has left
 
 pub mod caches;
@@ -13,6 +14,7 @@ mod command;
 mod earlier;
 mod guard;
 mod image;
+mod inspection;
 mod install;
 mod installed;
 mod journal;
@@ -25,7 +27,7 @@ mod unit;
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use baton_protocol::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
@@ -305,7 +307,11 @@ async fn make(
                 let shell = Shell::new(caller, &job, &directory, tools).await?;
                 let variables = serde_json::to_string(&record.variables).map_err(Failed::error)?;
                 loan = install::provide(&shell, install.as_ref(), &variables).await?;
-                shell.run(Step::Build, checkout, command).await
+                let runtimes = shell.run(Step::Build, checkout, command).await?;
+                if let Some(spec) = file.spec.as_ref().filter(|_| build.output().is_none()) {
+                    inspection::run(&shell, spec).await;
+                }
+                Ok(runtimes)
             };
             steps.await.map(|it| (None, it))
         }
@@ -348,8 +354,12 @@ async fn make(
 
 /// Returns the file with the variables of a build, if there are any. It has no name any more, so it vanishes with this process.
 async fn take_variables(caller: &Caller, group: &GroupName) -> Result<Option<File>, Failed> {
-    let Some(path) = caller.client.build_variables(&group).await? else { return Ok(None) };
-    let file = File::open(&path).and_then(|file| std::fs::remove_file(&path).map(|()| Some(file)));
+    caller.client.build_variables(&group).await?.as_deref().map(take_file).transpose()
+}
+
+/// Opens a file, and deletes its name.
+fn take_file(path: &Path) -> Result<File, Failed> {
+    let file = File::open(path).and_then(|file| std::fs::remove_file(path).map(|()| file));
     file.map_err(|error| Failed::error(format!("{}: {error}", path.display())))
 }
 

@@ -33,6 +33,22 @@ const OUTPUT_GRACE: Duration = Duration::from_secs(2);
 /// Longest line of output that is kept in memory.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 
+/// Exit code by which a shell reports SIGKILL.
+const KILLED: i32 = 137;
+
+/// Words by which runtimes, compilers and engines report a lack of memory or a SIGKILL, in small letters.
+const MEMORY_SIGNS: [&str; 9] = [
+    "out of memory",
+    "killed signal terminated",
+    "memoryerror",
+    "cannot allocate memory",
+    "allowed memory size",
+    "sigkill",
+    "signal: killed",
+    "exit code: 137",
+    "exit status 137",
+];
+
 /// Limits of a build.
 const LIMITS: [&str; 8] = [
     // Weights count among the units of one slice, and services are in this one.
@@ -93,22 +109,12 @@ pub(super) async fn run(
     words: &[String],
     mut watch: impl FnMut(&str),
 ) -> Result<(), Failed> {
-    let (group, unit) = (job.group, unit_of(job.group));
+    let group = job.group;
     // The output reaches the logs of CI systems, and GitHub.
     let secrets = Secrets::default();
     secrets.learn(job.variables_file());
-    let mut command = tokio::process::Command::new("systemd-run");
-    command.args(["--quiet", "--wait", "--pipe", &format!("--unit={unit}")]);
-    // By default, the journal would get all words.
-    command.arg(format!("--description=baton builds {} for {group}", job.version));
-    let time = format!("RuntimeMaxSec={}ms", job.timeout.as_millis());
-    let all = LIMITS.into_iter().chain(settings.iter().chain([&time]).map(String::as_str));
-    for setting in all.filter(|it| baton_host::older_systemd::knows(it)) {
-        command.args(["-p", setting]);
-    }
-    command.arg("--").args(words.iter().map(|it| escaped(it)));
+    let mut command = systemd_run(job, settings, words);
     let started = Instant::now();
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let running = command.spawn();
     let mut running = running.map_err(|error| Failed::error(format!("systemd-run: {error}")))?;
     // The build itself writes to standard output alone, and systemd-run only says why it has not started.
@@ -136,6 +142,7 @@ pub(super) async fn run(
             }
         }
     };
+    let mentions_memory = lines.iter().any(|line| tells_of_memory(line));
     let lines = excerpt::of(lines.iter().map(|line| secrets.hide(line)), LINES);
     match ended.map_err(Failed::error)?.success() {
         true => Ok(()),
@@ -143,8 +150,46 @@ pub(super) async fn run(
             let reason = format!("not done after {} s", job.timeout.as_secs());
             Err(failure(&reason, lines))
         }
-        false => Err(explain(&unit, lines, errors).await),
+        false => Err(explain(job, (lines, mentions_memory), errors).await),
     }
+}
+
+/// Runs the `words` in the unit of a build, and returns the beginning of all that they print, however they end.
+pub(super) async fn output(
+    job: &Job<'_>,
+    settings: &[String],
+    words: &[String],
+) -> Result<String, Failed> {
+    let shell = ["/bin/sh", "-c", r#"exec 2>&1; "$@"; exit 0"#, "sh"].map(str::to_owned);
+    let running = systemd_run(job, settings, &[&shell, words].concat()).kill_on_drop(true).spawn();
+    let mut running = running.map_err(|error| Failed::error(format!("systemd-run: {error}")))?;
+    let mut bytes = Vec::new();
+    if let Some(output) = running.stdout.take() {
+        output.take(LINE_BYTES_MAX).read_to_end(&mut bytes).await.map_err(Failed::error)?;
+    }
+    bytes.extend(running.wait_with_output().await.map_err(Failed::error)?.stderr);
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn systemd_run(job: &Job<'_>, settings: &[String], words: &[String]) -> tokio::process::Command {
+    let mut command = tokio::process::Command::new("systemd-run");
+    command.args(["--quiet", "--wait", "--pipe", &format!("--unit={}", unit_of(job.group))]);
+    // By default, the journal would get all words.
+    command.arg(format!("--description=baton builds {} for {}", job.version, job.group));
+    let time = format!("RuntimeMaxSec={}ms", job.timeout.as_millis());
+    let all = LIMITS.into_iter().chain(settings.iter().chain([&time]).map(String::as_str));
+    for setting in all.filter(|it| baton_host::older_systemd::knows(it)) {
+        command.args(["-p", setting]);
+    }
+    command.arg("--").args(words.iter().map(|it| escaped(it)));
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+/// Returns whether a line of a build's output says that a program has lacked memory, or was killed as the kernel does then.
+fn tells_of_memory(line: &str) -> bool {
+    let line = line.to_lowercase();
+    MEMORY_SIGNS.iter().any(|sign| line.contains(sign)) || line.trim_end().ends_with("killed")
 }
 
 /// Returns what a process has written to its standard error.
@@ -182,13 +227,17 @@ async fn show(
 
 /// Finds out why a build has failed. `errors` are the messages of systemd-run.
 async fn explain(
-    unit: &str,
-    mut lines: Vec<String>,
+    job: &Job<'_>,
+    (mut lines, mentions_memory): (Vec<String>, bool),
     errors: Option<impl Future<Output = String>>,
 ) -> Failed {
-    let (reason, invocation) = match Systemd::default().task(unit).await {
-        Ok(TaskState::Failed { invocation, code }) => (format!("exit code {code}"), invocation),
-        Ok(TaskState::Interrupted { invocation, result }) => (in_words(&result), invocation),
+    let (reason, invocation, is_killed) = match Systemd::default().task(&unit_of(job.group)).await {
+        Ok(TaskState::Failed { invocation, code }) => {
+            (format!("exit code {code}"), invocation, code == KILLED)
+        }
+        Ok(TaskState::Interrupted { invocation, result }) => {
+            (in_words(&result), invocation, result == "oom-kill")
+        }
         _ => {
             let errors = match errors {
                 Some(errors) => errors.await,
@@ -200,6 +249,13 @@ async fn explain(
     if lines.is_empty() {
         lines = last_lines(&invocation, LINES).await;
     }
+    lines.extend((is_killed || mentions_memory).then(|| {
+        format!(
+            "The build has probably run out of memory. It may use half of the server's, and Node.js has a limit of its own in \
+             --max-old-space-size. To build on a larger server: baton group set {} --builder SERVER",
+            job.group
+        )
+    }));
     failure(&reason, lines)
 }
 

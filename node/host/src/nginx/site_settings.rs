@@ -44,7 +44,10 @@ impl Hop {
     }
 
     /// Returns the lines for the block `server`.
-    pub fn lines(self, SiteSettings { request_timeout, max_upload, cdn }: &SiteSettings) -> String {
+    pub fn lines(
+        self,
+        SiteSettings { request_timeout, max_upload, cdn, .. }: &SiteSettings,
+    ) -> String {
         let module = if matches!(self, Self::Site { .. }) { "fastcgi" } else { "proxy" };
         let mut text = String::from_iter(
             max_upload.map(|size| format!("client_max_body_size {}k;\n", size.kibibytes)),

@@ -1,7 +1,7 @@
 //! Changes that a server needs behind an outer balancer: nginx with a free port, and the grant by which its node writes the site.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use baton_protocol::behind::{Behind, HEALTH_PATH};
 use baton_protocol::fleet::settings::definition::Domains;
@@ -30,43 +30,19 @@ impl Outer {
     pub(super) fn add_to(&self, plan: &mut Plan, group: &GroupName) -> Result<(), String> {
         let before = Grant::load(group)?;
         let Some(behind) = &self.behind else {
-            return before.map_or(Ok(()), |it| withdraw(plan, group, it));
+            let outer = before.filter(|grant| grant.behind.is_some());
+            return outer.map_or(Ok(()), |grant| withdraw(plan, group, grant));
         };
         let port = behind.port;
-        let survey = if program::named("nginx").is_some() && !plan.packages.contains("nginx") {
-            Survey::of(group, &[])?
-        } else {
-            Survey::of_package(group)
-        };
-        let taken = Vec::from_iter(survey.ports.iter().filter(|(it, ..)| *it == port));
-        match taken.iter().find(|(_, file, _)| !is_welcome_page(file)) {
-            Some((.., line)) => {
-                return Err(format!(
-                    "your own site has port {port}, in {line}. Remove that site, or choose another --front-port"
-                ));
-            }
-            None => plan.changes.extend(taken.first().map(|_| Change::DropDefaultSite)),
-        }
-        for other in Grant::groups().iter().filter(|it| *it != group) {
-            let Some(grant) = Grant::load(other)?
-                .filter(|it| it.behind.as_ref().is_some_and(|it| it.port == port))
-            else {
-                continue;
-            };
-            if self.groups.as_ref().is_none_or(|it| it.contains(other)) {
-                return Err(format!(
-                    "the group {other} has port {port}. Choose another --front-port"
-                ));
-            }
-            withdraw(plan, other, grant)?;
-        }
-        add_running_nginx(plan, &[port], None)?;
+        let remedy = "Choose another --front-port, or remove that site";
+        let file = claim_port(plan, group, (port, remedy), self.groups.as_ref())?;
         add_own_lines(plan, group, &[CONNECTIONS]);
-        let file = before.as_ref().map_or(survey.file, |it| it.file.clone());
+        let file = before.as_ref().map_or(file, |it| it.file.clone());
         let grant = Grant {
             domains: Domains::default(),
             file,
             behind: Some(behind.clone()),
+            is_default_server: false,
             edition: Edition::Second,
         };
         if before.as_ref() != Some(&grant) {
@@ -93,11 +69,50 @@ impl Outer {
     }
 }
 
+/// Adds an nginx in which the group can have the default site of a port, and returns the file for that site. A site of a group that
+/// is not among the `groups` of the mesh gives way.
+pub(super) fn claim_port(
+    plan: &mut Plan,
+    group: &GroupName,
+    (port, remedy): (u16, &str),
+    groups: Option<&BTreeSet<GroupName>>,
+) -> Result<PathBuf, String> {
+    let survey = if program::named("nginx").is_some() && !plan.packages.contains("nginx") {
+        Survey::of(group, &[])?
+    } else {
+        Survey::of_package(group)
+    };
+    let taken = Vec::from_iter(survey.ports.iter().filter(|(it, ..)| *it == port));
+    match taken.iter().find(|(_, file, _)| !is_welcome_page(file)) {
+        Some((.., line)) => {
+            return Err(format!("your own site has port {port}, in {line}. {remedy}"));
+        }
+        None => plan.changes.extend(taken.first().map(|_| Change::DropDefaultSite)),
+    }
+    for other in Grant::groups().iter().filter(|it| *it != group) {
+        let Some(grant) = Grant::load(other)?.filter(|grant| default_port(grant) == Some(port))
+        else {
+            continue;
+        };
+        if groups.is_none_or(|groups| groups.contains(other)) {
+            return Err(format!("the group {other} has port {port}. {remedy}"));
+        }
+        withdraw(plan, other, grant)?;
+    }
+    add_running_nginx(plan, &[port], None)?;
+    Ok(survey.file)
+}
+
+/// Returns the port at which a site gets the requests for any name.
+fn default_port(grant: &Grant) -> Option<u16> {
+    grant.behind.as_ref().map(|behind| behind.port).or(grant.is_default_server.then_some(80))
+}
+
 fn withdraw(plan: &mut Plan, group: &GroupName, grant: Grant) -> Result<(), String> {
-    let Some(Behind { port, .. }) = grant.behind else { return Ok(()) };
+    let Some(port) = default_port(&grant) else { return Ok(()) };
     plan.changes.push(stored(
         group,
-        &Grant { behind: None, ..grant },
+        &Grant { behind: None, is_default_server: false, ..grant },
         format!("stop passing port {port} to {group}"),
     )?);
     Ok(())

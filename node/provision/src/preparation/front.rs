@@ -10,6 +10,7 @@ use baton_protocol::id::GroupName;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
+use super::behind::claim_port;
 use super::change::{Change, NewFile, Rights, indented, nginx_processes};
 use super::kind::add_nginx;
 use baton_api::systemctl::systemctl;
@@ -43,6 +44,9 @@ pub struct Front {
     /// Whether other groups give up these domains.
     #[serde(default)]
     pub takes_domains: bool,
+    /// Whether the site has no domain, and gets each request at port 80 for which nginx has no other one.
+    #[serde(default)]
+    pub is_default_server: bool,
 }
 
 /// Returns the certificate that a person has given to a group on this server.
@@ -51,6 +55,15 @@ pub fn certificate_here(group: &GroupName) -> Option<Bundle> {
 }
 
 impl Front {
+    /// Returns the ports at which users reach the site.
+    pub(super) fn ports(&self) -> &'static [u16] {
+        match (self.domains.names.is_empty(), self.is_default_server) {
+            (false, _) => &[80, 443],
+            (true, true) => &[80],
+            (true, false) => &[],
+        }
+    }
+
     pub(super) fn add_to(&self, plan: &mut Plan, group: &GroupName) -> Result<(), String> {
         let (names, before) = (&self.domains.names, Grant::load(group)?);
         let dropped =
@@ -59,6 +72,9 @@ impl Front {
             plan.notes.push(format!("certbot goes on renewing {domain}. To end that afterwards: certbot delete --cert-name {}", certbot::name(domain)));
         }
         let file = match &before {
+            _ if self.is_default_server => self
+                .add_default_server(plan, group)
+                .map(|file| before.as_ref().map_or(file, |grant| grant.file.clone()))?,
             None if names.is_empty() => return Ok(()),
             Some(grant) if names.is_empty() && grant.behind.is_some() => return Ok(()),
             Some(grant) if names.is_empty() => grant.file.clone(),
@@ -68,13 +84,31 @@ impl Front {
                 .map(|file| before.as_ref().map_or(file, |it| it.file.clone()))?,
         };
         self.add_certificate(plan, group)?;
-        let grant =
-            Grant { domains: self.domains.clone(), file, behind: None, edition: Edition::Second };
+        let grant = Grant {
+            domains: self.domains.clone(),
+            file,
+            behind: None,
+            is_default_server: self.is_default_server,
+            edition: Edition::Second,
+        };
         if before.as_ref() != Some(&grant) {
             plan.changes.push(change_to(group, before.as_ref(), &grant)?);
         }
         // In this order, a domain that moves is never without a site.
         self.take_from_others(plan, group)
+    }
+
+    /// Adds an nginx whose port 80 is free. Returns the file for the site.
+    fn add_default_server(&self, plan: &mut Plan, group: &GroupName) -> Result<PathBuf, String> {
+        if runs("haproxy") {
+            return Err("HAProxy runs there, and --default-server writes a site for nginx. Keep your frontend in HAProxy".to_owned());
+        }
+        let remedy = format!(
+            "Give {group} a --domain. Or add --default-server=false, and let a site of your own lead to {group}"
+        );
+        let file = claim_port(plan, group, (80, &remedy), self.groups.as_ref())?;
+        add_own_lines(plan, group, &[]);
+        Ok(file)
     }
 
     /// Adds nginx and certbot. Returns the file for the site.
@@ -84,7 +118,7 @@ impl Front {
         }
         let lacks_certbot =
             !self.domains.has_own_certificate && program::named("certbot").is_none();
-        add_running_nginx(plan, &[80, 443], lacks_certbot.then_some("certbot"))?;
+        add_running_nginx(plan, self.ports(), lacks_certbot.then_some("certbot"))?;
         let survey = if !plan.packages.contains("nginx") {
             Survey::of(group, &self.domains.names)?
         } else {
@@ -243,6 +277,16 @@ fn change_to(group: &GroupName, before: Option<&Grant>, grant: &Grant) -> Result
     let mut words = Vec::new();
     if !dropped.is_empty() {
         words.push(format!("stop serving {} for {group}", dropped.join(", ")));
+    }
+    match (before.is_some_and(|before| before.is_default_server), grant.is_default_server) {
+        (true, false) => words.push(format!("stop serving {group} for any name at port 80")),
+        (false, true) => words.push(format!(
+            "serve {group} by HTTP at port 80, for each name that no other site has, and note that in {}\nkeep {} up to date:{}",
+            path.display(),
+            grant.file.display(),
+            indented(&preview(group, grant))
+        )),
+        _ => {}
     }
     if !names.is_empty() && !has_own_certificate {
         words.push(format!(

@@ -78,9 +78,9 @@ pub struct Request {
 impl Blueprint {
     /// Returns the parts of own lines that a server in this role reads.
     pub fn line_parts(&self, role: Role) -> BTreeSet<LinePart> {
-        let SettingsView { kind, behind, domains, .. } = &self.settings;
-        let is_front =
-            (role.has_domains && !domains.names.is_empty()) || (role.serves && behind.is_some());
+        let SettingsView { kind, behind, .. } = &self.settings;
+        let is_front = (role.has_domains && self.settings.has_balancer_site())
+            || (role.serves && behind.is_some());
         let mut parts =
             LinePart::for_role(role.serves && kind.is_some_and(GroupKind::is_site), is_front);
         parts.retain(|part| *part != LinePart::Php || *kind == Some(GroupKind::Php));
@@ -95,12 +95,13 @@ impl Blueprint {
             certificate: self.certificate.clone(),
             groups: groups.clone(),
             takes_domains: self.takes_domains,
+            is_default_server: settings.is_default_server(),
         };
         let outer = || Outer { behind: settings.behind.clone(), groups: groups.clone() };
         let lines = self.lines.as_ref().filter(|_| !parts.is_empty());
         let hops = Hop::all(
             settings.kind,
-            (!settings.domains.names.is_empty(), settings.behind.is_some()),
+            (settings.has_balancer_site(), settings.behind.is_some()),
             (role.serves, role.has_domains),
         );
         Request {
@@ -134,7 +135,6 @@ impl Request {
             self.outer.as_ref().and_then(|outer| outer.behind.as_ref()).map(|behind| behind.port);
         let own =
             self.port.filter(|_| !self.only_builds && (self.kind.is_some() || self.like.is_some()));
-        let has_domains = self.front.as_ref().is_some_and(|front| !front.domains.names.is_empty());
-        [80, 443].into_iter().filter(|_| has_domains).chain(outer.or(own)).collect()
+        self.front.iter().flat_map(Front::ports).copied().chain(outer.or(own)).collect()
     }
 }

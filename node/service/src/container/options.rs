@@ -54,7 +54,15 @@ impl Container {
                 .collect(),
             ..self.config.clone()
         };
-        Self { name, config, ..self.clone() }
+        // Both engines take an empty program for none.
+        let bypass = self.spec.bypass_entrypoint.then(String::new);
+        let entrypoint = bypass.or_else(|| self.spec.entrypoint.clone());
+        Self {
+            name,
+            config,
+            spec: ContainerSpec { entrypoint, ..self.spec.clone() },
+            ..self.clone()
+        }
     }
 
     /// Returns the container without the volumes at these paths.

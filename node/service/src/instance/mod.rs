@@ -85,6 +85,7 @@ struct Service<S> {
     /// Connections of the service, while they are counted.
     arrivals: Option<Arrivals>,
     probing: bool,
+    prober: crate::probe::domain::Prober,
     /// Whether the service has passed a probe since the daemon started, or since it was last out of use.
     was_ready: bool,
     /// Last word to the node on whether balancers check only the whole server.
@@ -147,6 +148,7 @@ async fn run<S: Supervisor>(
         began: Instant::now(),
         arrivals: None,
         probing: false,
+        prober: Default::default(),
         was_ready: false,
         is_checked_as_whole: false,
         probe_at: Instant::now(),

@@ -7,7 +7,6 @@ use baton_protocol::baton_toml::service::Probe;
 use baton_protocol::id::ReleaseId;
 
 use super::{COUNT_EVERY, Service};
-use crate::probe::probe;
 use crate::supervisor::Supervisor;
 use crate::worker_limits::is_halted;
 
@@ -20,12 +19,13 @@ impl<S: Supervisor> Service<S> {
             self.probing = true;
             let (what, tree, release) = (ready.clone(), running.tree.clone(), running.release);
             let (answers, secrets) = (self.probed.clone(), self.setup.launcher.secrets.clone());
+            let (prober, domain) = (self.prober.clone(), self.setup.launcher.offer.domain());
             let needs_user =
                 matches!(what.probe, Probe::Command(_)) || what.question.socket.is_some();
             let user = if needs_user { self.supervisor.process_user() } else { Ok(None) };
             tokio::spawn(async move {
                 let answer = match user {
-                    Ok(user) => probe(&what, &tree, user, &secrets).await,
+                    Ok(user) => prober.ask(&what, domain, (&tree, user, &secrets)).await,
                     Err(reason) => Err(reason.into()),
                 };
                 let _ = answers.send((release, answer)).await;

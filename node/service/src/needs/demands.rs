@@ -157,6 +157,7 @@ impl Reader<'_> {
         let mut places = [String::new()]
             .into_iter()
             .chain(of_runtimes)
+            .chain((!program.contains('/')).then(|| runtime::NODE_PROGRAMS.to_owned()))
             .map(|it| self.tree.join(it).join(program));
         match places.find(|it| !program.starts_with('/') && it.is_file()) {
             Some(own) => self.read(&own, need),

@@ -31,7 +31,9 @@ pub(super) async fn ask(
     secrets: &Secrets,
 ) -> Result<(), ProbeFailure> {
     let (response, _connection) = send(address, question, user).await?;
-    Ok(judge(response, question, secrets).await?)
+    let is_rejection = matches!(response.status().as_u16(), 300..=400 | 403 | 421);
+    let failure = if is_rejection { ProbeFailure::Rejected } else { ProbeFailure::Other };
+    judge(response, question, secrets).await.map_err(failure)
 }
 
 /// Answer whose body arrives as long as the task beside it runs.

@@ -1,8 +1,9 @@
 //! Probe of a service: one request, and the reason if it fails.
 //!
 //! * `http`: the request; `tls`: its handshake; `page`: the words of an error page
-//! * `grpc`: the standard health service
+//! * `grpc`: the standard health service; `domain`: the second try under the name of the site
 
+pub(crate) mod domain;
 mod grpc;
 pub(crate) mod http;
 mod page;

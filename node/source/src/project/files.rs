@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use serde_json::Value;
+
 /// Bytes of a project's file that are read. Settings and lists of packages are shorter.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
 
@@ -29,7 +31,7 @@ const MANIFESTS: [&str; 10] = [
 
 /// Directory with the sources of an application.
 /// The second field is its path from the top of its workspace, if it is a member of one.
-pub(super) struct Project(pub PathBuf, pub Option<String>);
+pub(crate) struct Project(pub PathBuf, pub Option<String>);
 
 /// Returns whether a text can stand in a command of the shell as it is, and leads nowhere outside of the project.
 pub(super) fn is_plain(text: &str) -> bool {
@@ -37,8 +39,22 @@ pub(super) fn is_plain(text: &str) -> bool {
         && !text.contains("..")
 }
 
+/// Returns the text of a file, whichever line ends it has. `>` in Windows PowerShell writes UTF-16.
+fn decode(bytes: &[u8]) -> String {
+    let of_units = |unit: fn([u8; 2]) -> u16| {
+        let units = bytes.as_chunks::<2>().0.iter().copied().map(unit);
+        String::from_utf16_lossy(&Vec::from_iter(units))
+    };
+    let text = match bytes {
+        [0xff, 0xfe, ..] => of_units(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => of_units(u16::from_be_bytes),
+        _ => String::from_utf8_lossy(bytes).into_owned(),
+    };
+    text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n")
+}
+
 impl Project {
-    pub(super) fn alone(directory: &Path) -> Self {
+    pub(crate) fn alone(directory: &Path) -> Self {
         Self(directory.to_owned(), None)
     }
 
@@ -50,7 +66,7 @@ impl Project {
     }
 
     /// Returns the existing paths that match any of the patterns, in the order of these. A slash stands for the top of the workspace.
-    pub(super) fn find(&self, patterns: &str) -> Vec<String> {
+    pub(crate) fn find(&self, patterns: &str) -> Vec<String> {
         let of_pattern = |pattern: &str| {
             let pattern = match pattern.strip_prefix('/') {
                 Some(inner) if self.1.is_some() => &format!("{}/{inner}", self.root()),
@@ -108,10 +124,25 @@ impl Project {
         has_files && self.tracks(path)
     }
 
-    /// Returns the text of a file as it is.
+    /// Returns the text of a file with its comments.
     pub(super) fn read_whole(&self, path: &str) -> Result<String, String> {
         let path = Some(self.0.join(path)).filter(|it| it.is_file()).ok_or("it is no file")?;
-        baton_files::saved::read(&path, FILE_BYTES_MAX).map_err(|it| it.to_string())
+        let mut bytes = Vec::new();
+        let read =
+            File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+        match read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
+            true => Err(format!("it has more than {FILE_BYTES_MAX} bytes")),
+            false => Ok(decode(&bytes)),
+        }
+    }
+
+    /// Returns the values of a file in JSON or TOML; `Null` if it is missing or cannot be read.
+    pub(crate) fn values(&self, path: &str) -> Value {
+        let text = self.read_whole(path).unwrap_or_default();
+        match path.ends_with(".json") {
+            true => serde_json::from_str(&text).unwrap_or_default(),
+            false => toml::from_str(&text).unwrap_or_default(),
+        }
     }
 
     /// Returns the sorted names in a directory that match a pattern.
@@ -147,11 +178,11 @@ impl Project {
         let read = File::open(&full).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
         let is_whole = read.map_err(|error| format!("{path} cannot be read: {error}"))?
             < FILE_BYTES_MAX as usize;
-        let text = String::from_utf8_lossy(&bytes);
-        let text = text.trim_start_matches('\u{feff}');
+        let text = decode(&bytes);
+        let text = text.as_str();
         let fault = match path {
             "package.json" | "composer.json" if is_whole => {
-                serde_json::from_str::<serde_json::Value>(text).err().map(|it| it.to_string())
+                serde_json::from_str::<Value>(text).err().map(|it| it.to_string())
             }
             "Cargo.toml" | "pyproject.toml" if is_whole => {
                 text.parse::<toml::Table>().err().map(|it| it.to_string())

@@ -2,9 +2,9 @@
 //!
 //! The first entry whose conditions hold makes the proposal. `<name>` in any text stands for a *fact*: a named group of a pattern that
 //! has matched, a file that a condition has found, or a value of `let`. `<name.module>` is a file as a Python module, `<name.path>` the
-//! reverse, and `<name.name>` a file's name without its endings. `<top>` is the way to the top of the workspace.
+//! reverse, `<name.package>` its first directory, and `<name.name>` its name without its endings. `<top>` is the way to the top of the workspace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use baton_protocol::baton_toml::runtime::Tool;
 use serde::Deserialize;
@@ -37,6 +37,8 @@ pub(super) struct Rule {
     pub when: Vec<Condition>,
     #[serde(rename = "let")]
     pub facts: BTreeMap<String, String>,
+    /// Facts of an entry that `--framework` has named, for those that its conditions do not find.
+    pub defaults: BTreeMap<String, String>,
     pub uses: Vec<String>,
     pub first: Vec<Self>,
     pub also: Vec<Self>,
@@ -44,6 +46,8 @@ pub(super) struct Rule {
     /// Kind of the project, and a part of it, for people.
     pub name: Option<String>,
     pub with: Option<String>,
+    /// Values of `--framework`, in place of the name.
+    pub known_as: Option<Vec<String>>,
     pub kind: Option<Kind>,
     /// Whether only a script of `package.json` speaks for the kind.
     pub vague: bool,
@@ -52,6 +56,8 @@ pub(super) struct Rule {
     pub runtime: Vec<Tool>,
     pub packages: Vec<String>,
     pub build_packages: Vec<String>,
+    /// Debian's packages with programs of the build, which a server may also have from elsewhere.
+    pub build_tools: Vec<String>,
 
     /// Commands of a shell.
     pub build: Vec<String>,
@@ -95,6 +101,10 @@ pub(super) struct Rule {
 
     /// Settings for `node.toml`. `secrets` names those that need an `env_file`.
     pub persist: Vec<String>,
+    /// Whether the application keeps data in files whose place is not known.
+    pub keeps_files: bool,
+    /// Whether applications of the kind often write among their own files, each in another place.
+    pub hides_data: bool,
     pub user: Option<String>,
     pub secrets: Option<String>,
 
@@ -102,6 +112,12 @@ pub(super) struct Rule {
     pub assumes: Vec<String>,
     pub unknown: Vec<String>,
     pub warns: Vec<String>,
+    /// Things that the files do not tell about `run`. A declared command settles them.
+    pub doubts_of_command: Vec<String>,
+    /// Faults that an image may have mended in its own way.
+    pub warns_without_image: Vec<String>,
+    /// Sentences that hold for each project of the kind. They become comments in the file.
+    pub stock: Vec<String>,
 }
 
 /// Kind of a release.
@@ -142,6 +158,10 @@ pub(super) struct Search {
     pub dummies: Option<String>,
     /// Whether the project must be a member of a workspace. No file counts then.
     pub member: bool,
+    /// Package that a manifest must name. No file counts then.
+    pub dependency: Option<String>,
+    /// Variable for which the project must declare a value, which the fact `as` gets. No file counts then.
+    pub variable: Option<String>,
 }
 
 impl Knowledge {
@@ -152,5 +172,35 @@ impl Knowledge {
             all.shared.extend(shared);
             Ok(all)
         })
+    }
+
+    /// Returns the entries that a person means by a name such as `nextjs`.
+    ///
+    /// # Errors
+    /// No entry has that name. The message lists the names.
+    pub(super) fn named(&self, typed: &str) -> Result<Vec<&Rule>, String> {
+        let key = |name: &str| {
+            let name = name.trim().to_ascii_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
+            name.trim_end_matches("js").to_owned()
+        };
+        let keys = |rule: &Rule| Vec::from_iter(rule.keys().iter().map(|name| key(name)));
+        let found =
+            Vec::from_iter(self.frameworks.iter().filter(|it| keys(it).contains(&key(typed))));
+        if !found.is_empty() {
+            return Ok(found);
+        }
+        let names = BTreeSet::from_iter(self.frameworks.iter().flat_map(Rule::keys));
+        Err(format!(
+            "baton knows no framework {typed:?}. It knows: {}",
+            Vec::from_iter(names).join(", ")
+        ))
+    }
+}
+
+impl Rule {
+    /// Returns the values of `--framework` for an entry.
+    fn keys(&self) -> Vec<String> {
+        let own = self.name.iter().map(|name| name.to_ascii_lowercase().replace(' ', "-"));
+        self.known_as.clone().unwrap_or_else(|| own.collect())
     }
 }

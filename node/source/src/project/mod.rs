@@ -1,22 +1,29 @@
 //! Proposal of a `baton.toml` for a project, from what it declares, and from the files by which its kind is known.
 //!
-//! * `declared`: what it tells other tools; `image`: its Dockerfile; `preference`: the proposals from these
-//! * `versions`: those of its runtimes; `workspace`: its members
-//! * `frameworks/`: an entry for each kind; `knowledge`: their form
-//! * `recognition`: applies them to the project's `files`; `proposal`: the result
+//! * `declared`: what it tells other tools; `image`: its Dockerfile; `preference`, `web`: the proposals from these
+//! * `versions`: those of its runtimes; `dependencies`: its packages; `needs`: what follows from them; `data`: where it writes; `workspace`: its members
+//! * `frameworks/`: an entry for each kind; `knowledge`: their form; `recognition`: applies them to the project's `files`
+//! * `proposal`: the file; `findings`: what a person must know about it; [`setup`]: the commands for its group
 
+mod data;
 mod declared;
+mod dependencies;
 mod files;
+mod findings;
 mod image;
 mod knowledge;
+mod needs;
 mod preference;
 mod proposal;
 mod recognition;
+pub mod setup;
 #[cfg(test)]
 mod tests;
 mod versions;
+mod web;
 mod workspace;
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -26,11 +33,14 @@ use crate::working_copy::WorkingCopy;
 use baton_api::exit::Failed;
 use baton_files::access::Access;
 use baton_files::runnable::SERVICE_FILE;
-use files::Project;
+use declared::Declared;
+pub(crate) use files::Project;
 use image::{Candidate, Fitness};
 use knowledge::Knowledge;
 pub use proposal::Proposal;
 use recognition::Recognition;
+pub(crate) use versions::is_in;
+use web::Web;
 
 /// Longest name that is made of a directory's name.
 const NAME_CHARS_MAX: usize = 30;
@@ -46,13 +56,13 @@ pub enum Wanted<'a> {
     Plain,
 }
 
-/// Looks at a project, and proposes its `baton.toml`.
+/// Looks at a project, and proposes its `baton.toml`. A person may have `named` its framework.
 ///
 /// # Errors
 /// The project is of no known kind, or has a file that cannot be read.
 pub fn propose(
     directory: &Path,
-    service: Option<ServiceName>,
+    named: Option<&str>,
     wanted: Wanted<'_>,
 ) -> Result<Proposal, Failed> {
     let refused = |why: String| Failed::refused(format!("{}: {why}", directory.display()));
@@ -60,10 +70,15 @@ pub fn propose(
     let project = Project(path.clone(), workspace::place_of(&path));
     let (declared, knowledge) =
         (declared::all(&project), Knowledge::load().map_err(Failed::error)?);
-    let framework = Recognition::of(&project, &knowledge);
+    let framework = match named {
+        Some(name) => {
+            Ok(Some(named_framework(&project, &knowledge, &declared, name).map_err(refused)?))
+        }
+        None => framework(&project, &knowledge, &declared),
+    };
     let members = applications(&project, &knowledge);
     // The scripts at the top of a workspace usually run those of its members.
-    let is_only_top = |it: &Proposal| members.is_some() && it.all.vague;
+    let is_only_top = |it: &Proposal| members.is_some() && it.all.vague && named.is_none();
     let framework = framework.map(|found| found.filter(|it| !is_only_top(it)));
     let (mut candidates, mut passed) = (Vec::new(), Vec::new());
     for path in image::find(&project) {
@@ -111,12 +126,15 @@ pub fn propose(
                     return refused(format!("this is a workspace, and each of its applications gets a baton.toml of its own. Run baton new in one of: {members}"));
                 }
                 refused(format!(
-                    "baton does not know how this project runs in production. `baton new --help` lists the kinds that it knows. Begin with: \
+                    "baton does not know how this project runs in production. Write its command as `web: …` into a Procfile, or name its framework with --framework. Or begin with: \
                      baton config example baton.toml >baton.toml{}",
                     passed.as_ref().map(|it| format!("\nNot used: {it}")).unwrap_or_default()
                 ))
             })?;
-            proposal.prefer(&declared, &candidates);
+            proposal.prefer(&project, &declared, &candidates);
+            proposal.find_data(&project, &declared, candidates.first());
+            proposal.require_php(&project);
+            proposal.warn_of_migrations(&project);
             let ignored = WorkingCopy::of(&project.0).and_then(|it| it.ignored());
             proposal.exclude_ignored(&ignored.map_err(|it| refused(it.to_string()))?);
             proposal.close_denied(&project.0);
@@ -131,21 +149,56 @@ pub fn propose(
             proposal
         }
     };
+    let context = proposal.image.as_ref().and_then(|build| build.context.as_ref());
+    proposal.warn_of_sqlite(&Project::alone(&path.join(context.map_or("", String::as_str))));
     proposal.unused.extend(passed);
     proposal.unused.extend(members.map(|it| {
         format!("the members {it} of this workspace. To deploy one by itself, run baton new there")
     }));
-    let own = || name_from(&project.0.file_name()?.to_string_lossy());
-    proposal.service =
-        service.map(|it| it.to_string()).or_else(own).unwrap_or_else(|| "web".to_owned());
+    let own = project.0.file_name().and_then(|name| name_from(&name.to_string_lossy()));
+    proposal.service = own.unwrap_or_else(|| "web".to_owned());
     Ok(proposal)
+}
+
+/// Returns the values of variables that a project declares for any kind of release.
+fn settings(declared: &[Declared]) -> BTreeMap<String, String> {
+    declared.iter().flat_map(|file| file.settings.clone()).collect()
+}
+
+/// Returns the proposal of the framework that fits. A command in the Procfile counts for more than a vague one.
+fn framework(
+    project: &Project,
+    knowledge: &Knowledge,
+    declared: &[Declared],
+) -> Result<Option<Proposal>, String> {
+    let settings = settings(declared);
+    let found = Recognition::new(project, knowledge, &settings).of_any()?;
+    let web = Web::of(declared).filter(|web| web.obstacle(project).is_none());
+    let is_better = |web: &Web| {
+        found
+            .as_ref()
+            .is_none_or(|it| it.all.vague && !(web.is_start_script() && it.all.run.is_some()))
+    };
+    match web.filter(is_better) {
+        Some(_) => Recognition::new(project, knowledge, &settings).of_procfile().map(Some),
+        None => Ok(found),
+    }
+}
+
+fn named_framework(
+    project: &Project,
+    knowledge: &Knowledge,
+    declared: &[Declared],
+    name: &str,
+) -> Result<Proposal, String> {
+    Recognition::new(project, knowledge, &settings(declared)).of_named(&knowledge.named(name)?)
 }
 
 /// Names the members of a workspace that baton knows how to run, each with its kind.
 fn applications(project: &Project, knowledge: &Knowledge) -> Option<String> {
     let known = workspace::members(project).into_iter().filter_map(|path| {
-        let found = Recognition::of(&Project(project.0.join(&path), Some(path.clone())), knowledge)
-            .ok()??;
+        let member = Project(project.0.join(&path), Some(path.clone()));
+        let found = Recognition::new(&member, knowledge, &BTreeMap::new()).of_any().ok()??;
         // A library has a script to build, too.
         let is_library = found.all.vague
             && found.all.kind == Some(knowledge::Kind::Files)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use baton_protocol::baton_toml::container::check_variable;
 use baton_protocol::limits::{TASKS_MAX, WORKERS_MAX};
 use regex_lite::Regex;
 
@@ -10,19 +11,33 @@ use super::declared::{Declared, asked_by, has_word, joined, quoted};
 use super::files::{Project, is_plain};
 use super::image::{Candidate, Fitness, PROXIES};
 use super::knowledge::{Kind, Rule};
+use super::name_from;
 use super::proposal::Proposal;
-use super::{name_from, versions};
+use super::versions::{self, Choice};
+use super::web::Web;
+use crate::migrations;
 
 /// Arguments that `baton deploy` gives values.
 const GIVEN: [&str; 2] = ["BATON_VERSION", "BATON_COMMIT"];
-
-/// Advice about the volume of a container, for a plain process.
-const PERSIST: &str = "If the service writes there, add that directory to --persist";
 
 /// Returns the line for a rule, in which `${` is no placeholder.
 fn line(words: &[String]) -> Option<String> {
     let words = Vec::from_iter(words.iter().map(|it| it.replace("${", "$${")));
     shlex::try_join(words.iter().map(String::as_str)).ok()
+}
+
+/// Like [`line`], with the programs of a virtual environment if the release has one.
+fn in_release(has_venv: bool, words: &[String]) -> Option<String> {
+    let is_of_system = |it: &str| it.contains('/') || ["sh", "bash", "env"].contains(&it);
+    match words {
+        [shell, option, text] if has_venv && shell == "sh" => {
+            line(&[shell.clone(), option.clone(), format!("PATH=$PWD/venv/bin:$PATH; {text}")])
+        }
+        [program, rest @ ..] if has_venv && !is_of_system(program) => {
+            line(&[&[format!("venv/bin/{program}")], rest].concat())
+        }
+        _ => line(words),
+    }
 }
 
 fn is_path(text: &&String) -> bool {
@@ -51,6 +66,7 @@ impl Proposal {
         (all.host, all.headers, all.deadline) =
             (known.host.clone(), known.headers.clone(), known.deadline.clone());
         all.secrets.clone_from(&known.secrets);
+        (all.warns, all.keeps_files) = (known.warns.clone(), known.keeps_files);
         if let Fitness::Doubtful(why) | Fitness::Unfit(why) = fitness {
             all.warns.push(format!("{file} {why}"));
         }
@@ -105,6 +121,9 @@ impl Proposal {
             all.env.insert("PORT".to_owned(), "${port}".to_owned());
             all.unknown.push("the port at which the image listens. Unless it reads the variable PORT, set port under [container]".to_owned());
         }
+        if let Some(port) = port.filter(|_| start.contains("$PORT") || start.contains("${PORT")) {
+            all.env.insert("PORT".to_owned(), port.to_string());
+        }
         if has_word(&stage.base, &["fpm"]) && port.is_none_or(|it| it == 9000) {
             all.warns.push(format!("{file} begins with PHP-FPM, which speaks no HTTP. The image needs a web server, too"));
         }
@@ -142,23 +161,19 @@ impl Proposal {
             .as_ref()
             .filter(|it| !it.is_empty() && !has_word(it, &["tini", "init", "env"]));
         let swallows = entry.is_some_and(|it| {
-            !["$@", "${@", "$*"]
-                .iter()
-                .any(|all| start_scripts(project, &context, it).contains(all))
+            let script = start_scripts(project, &context, it);
+            !["$@", "${@", "$*", "$1", "${1"].iter().any(|all| script.contains(all))
         });
-        if swallows
-            && declared
-                .iter()
-                .any(|it| it.file == "Procfile" && it.workers.len() + it.tasks.len() > 0)
-        {
-            it.all.warns.push(format!("the ENTRYPOINT of {file} may not run the lines of the Procfile, which it gets as arguments. If it does, add them as [[worker]] and [[task]]"));
-        }
+        // The commands of the other files were written for that entry point.
+        let has_arguments =
+            for_production().any(|it| !it.is_for_process && it.workers.len() + it.tasks.len() > 0);
+        it.bypasses_entrypoint = swallows && !has_arguments;
         // An image may start the lines of its Procfile itself.
         let has_manager =
             has_word(&scripts, &["Procfile", "foreman", "honcho", "overmind", "hivemind"]);
         it.take_commands(
             declared,
-            |of| !(of.is_for_development || (has_manager || swallows) && of.file == "Procfile"),
+            |of| !(of.is_for_development || has_manager && of.is_for_process),
             line,
         );
         for of in declared {
@@ -170,7 +185,7 @@ impl Proposal {
             );
         }
         it.keep_data(declared, &known, (&stage.volumes, stage.directory.as_deref()));
-        it.name_steps(&known, &scripts);
+        it.name_steps(&project.0.join(&context), &known, &scripts);
         let steps = String::from_iter(
             dockerfile
                 .text()
@@ -209,57 +224,64 @@ impl Proposal {
             )
         }));
         let last = stage.name.filter(|_| build.target.is_none() && dockerfile.names().len() > 1);
-        it.all.assumes.extend(last.map(|it| format!("the last stage, {it}, is the one for production. Name another as target under [build]")));
+        it.all.stock.extend(last.map(|it| format!("the last stage, {it}, is the one for production. Name another as target under [build]")));
+        it.all.stock.push(format!("a server builds {file}. For a plain process, delete this file, and run: baton new --dockerfile none"));
         it.image = Some(build);
         it.take_rest(declared);
         it
     }
 
-    /// Adds what a project declares to the proposal of its framework. Only a Procfile has commands for such a release.
-    pub(super) fn prefer(&mut self, declared: &[Declared], passed: &[Candidate]) {
+    /// Adds what a project declares to the proposal of its framework. Only a Procfile and `app.json` have commands for such a release.
+    pub(super) fn prefer(
+        &mut self,
+        project: &Project,
+        declared: &[Declared],
+        passed: &[Candidate],
+    ) {
         let health = passed.iter().find_map(|it| it.stage.health.as_deref());
-        let volumes = passed
-            .first()
-            .iter()
-            .flat_map(|it| it.stage.volumes.clone())
-            .map(|it| format!("VOLUME {it} of the Dockerfile. {PERSIST}"))
-            .collect::<Vec<_>>();
-        self.unused.extend(volumes);
         let mut probes = declared
             .iter()
             .filter_map(|it| it.probe.clone())
             .chain(health.and_then(asked_by).map(|it| it.1));
         self.all.probe = probes.find(|it| is_path(&it) && it != "/").or(self.all.probe.take());
-        let has_venv = self.all.results.iter().any(|it| it == "/venv");
-        let is_of_system = |it: &str| it.contains('/') || ["sh", "bash"].contains(&it);
-        let in_release = |words: &[String]| match words {
-            [shell, option, text] if has_venv && shell == "sh" => {
-                line(&[shell.clone(), option.clone(), format!("PATH=$PWD/venv/bin:$PATH; {text}")])
-            }
-            [program, rest @ ..] if has_venv && !is_of_system(program) => {
-                line(&[&[format!("venv/bin/{program}")], rest].concat())
-            }
-            _ => line(words),
-        };
-        self.take_commands(declared, |of| of.file == "Procfile", in_release);
-        for Declared { file, web, volumes, .. } in declared {
-            self.unused
-                .extend(web.iter().map(|it| format!("the command {} of {file}", quoted(it))));
-            self.unused
-                .extend(volumes.iter().map(|it| format!("the volume {it} of {file}. {PERSIST}")));
+        self.all.warns.append(&mut self.all.warns_without_image);
+        let has_venv = self.has_venv();
+        self.take_commands(declared, |of| of.is_for_process, |words| in_release(has_venv, words));
+        let refusal = Web::of(declared).and_then(|web| self.take_web(project, &web).err());
+        for Declared { file, web, is_for_process, .. } in declared {
+            let why = if *is_for_process {
+                refusal.map(|why| format!(", {why}"))
+            } else {
+                Some(String::new())
+            };
+            self.unused.extend(
+                web.iter()
+                    .zip(why)
+                    .map(|(it, why)| format!("the command {} of {file}{why}", quoted(it))),
+            );
         }
         self.take_rest(declared);
+    }
+
+    fn has_venv(&self) -> bool {
+        self.all.results.iter().any(|it| it == "/venv")
+    }
+
+    /// Returns the line for a declared command in this release.
+    pub(super) fn in_release(&self, words: &[String]) -> Option<String> {
+        in_release(self.has_venv(), words)
     }
 
     /// Gives each tool the version that the project declares, also by the images of the Dockerfiles that are `passed` over.
     pub(super) fn choose_versions(&mut self, project: &Project, passed: &[Candidate]) {
         let images = Vec::from_iter(passed.iter().flat_map(|it| it.dockerfile.bases()));
         for tool in BTreeSet::from_iter(self.all.runtime.clone()) {
-            let (version, declared) = versions::of(project, tool, &images);
+            let Choice { version, source, unused } = versions::of(project, tool, &images);
             let name = tool.name();
-            match declared {
+            self.unused.extend(unused);
+            match source {
                 Some(declared) => self.parts.push(format!("{name} {version} ({declared})")),
-                None => self.all.assumes.push(format!(
+                None => self.all.stock.push(format!(
                     "{name} {version} fits, as the project names no version. See [runtime]"
                 )),
             }
@@ -299,7 +321,14 @@ impl Proposal {
                     .zip(line(words))
                     .filter(|(name, _)| is_first && own.len() < most && !own.contains_key(name))
                 {
-                    Some((name, line)) => _ = own.insert(name, line),
+                    Some((own_name, line)) => {
+                        let env = file.worker_env.get(name).into_iter().flatten();
+                        let env = env.filter(|(name, value)| check_variable(name, value).is_ok());
+                        let env =
+                            env.map(|(name, value)| (name.clone(), value.replace("${", "$${")));
+                        self.worker_env.entry(own_name.clone()).or_default().extend(env);
+                        own.insert(own_name, line);
+                    }
                     None if !is_first && taken.values().any(|it| it == words) => {}
                     None => {
                         self.unused.push(format!("the {kind} {} of {}", quoted(words), file.file))
@@ -364,25 +393,35 @@ impl Proposal {
                 self.all.env.entry(name.clone()).or_insert_with(|| value.clone());
             }
         }
-        self.all.assumes.push(match kept.as_slice() {
-            [] => "the service keeps no data in files: each start loses all that it has written. Name directories with data in --persist".to_owned(),
-            kept => format!("all data lies in {}, of which each server has its own. Each start loses other files; name their directories in --persist", kept.join(", ")),
-        });
+        self.all.keeps_files |= !kept.is_empty() || !files.is_empty();
+        match kept.as_slice() {
+            [] => self.all.stock.push("the service keeps no data in files: each start loses all that it has written. Name directories with data in --persist".to_owned()),
+            kept => self.all.assumes.push(format!("all data lies in {}. Each start loses other files; name their directories in --persist", kept.join(", "))),
+        }
         self.all.persist = kept.into_iter().skip(volumes.len()).collect();
     }
 
     /// Names the steps that an image may need, and that nothing declares. `scripts` is the text of what it starts.
-    fn name_steps(&mut self, known: &Rule, scripts: &str) {
+    fn name_steps(&mut self, context: &Path, known: &Rule, scripts: &str) {
         let example = |it: &String| format!(" such as `{}`", it.replace("venv/bin/", ""));
-        let migrates = ["migrate", "db:prepare", "db upgrade", "upgrade head", "db push"]
-            .iter()
-            .any(|it| scripts.contains(it));
-        match (self.all.tasks.is_empty(), migrates) {
-            (true, true) => self.all.assumes.push("the image migrates its database itself, at each start".to_owned()),
-            (true, false) => self.all.unknown.push(format!(
-                "whether a database must be migrated. Unless the image does that at its start, add a [[task]]{}",
-                known.tasks.values().next().map(example).unwrap_or_default()
+        let (task, directory) = (known.tasks.values().next(), migrations::directory(context));
+        let doubt = format!(
+            "whether {}. Unless the image does that at its start, add a [[task]]{}",
+            directory.as_ref().map_or("a database must be migrated".to_owned(), |it| format!(
+                "anything applies the migrations in {it}"
             )),
+            task.map(example).unwrap_or_default()
+        );
+        match (self.all.tasks.is_empty(), migrations::are_run_by(scripts)) {
+            (true, true) => self
+                .all
+                .assumes
+                .push("the image migrates its database itself, at each start".to_owned()),
+            (true, false) if task.is_some() || directory.is_some() => self.all.unknown.push(doubt),
+            (true, false) => self
+                .all
+                .stock
+                .push("no database must be migrated. Otherwise add a [[task]]".to_owned()),
             (false, _) => {}
         }
         for command in known.jobs.values().filter(|_| !scripts.contains("schedule")) {
@@ -404,6 +443,13 @@ impl Proposal {
         let is_name = |it: &&String| {
             !it.is_empty() && it.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
         };
+        for (name, value) in declared.iter().flat_map(|it| &it.settings) {
+            match is_name(&name) && check_variable(name, value).is_ok() && name != "PORT" {
+                true => _ = self.all.env.insert(name.clone(), value.replace("${", "$${")),
+                false => self.unused.push(format!("the value of {name:?} in app.json")),
+            }
+        }
+        self.random.extend(declared.iter().flat_map(|it| &it.random).filter(is_name).cloned());
         let names = declared.iter().flat_map(|it| it.env.keys()).filter(is_name);
         self.variables.extend(names.filter(|it| !self.all.env.contains_key(*it)).cloned());
         self.unused.extend(declared.iter().flat_map(|it| it.unused.clone()));

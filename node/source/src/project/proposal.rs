@@ -1,4 +1,4 @@
-//! Proposed `baton.toml`, with the lines for `node.toml` and what a person must check.
+//! Proposed `baton.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -27,7 +27,8 @@ const IGNORED_MAX: usize = 100;
 /// Proposed `baton.toml`.
 #[derive(Debug, Default)]
 pub struct Proposal {
-    pub(super) service: String,
+    /// Name of the service.
+    pub service: String,
     /// Values of all rules that have applied.
     pub(super) all: Rule,
     pub(super) parts: Vec<String>,
@@ -41,20 +42,26 @@ pub struct Proposal {
     pub unused: Vec<String>,
     /// Variables that the project names, and that the file does not set.
     pub variables: BTreeSet<String>,
+    /// Variables that are to get a random value.
+    pub(super) random: BTreeSet<String>,
+    /// Variables in which each worker differs from the service.
+    pub(super) worker_env: BTreeMap<String, BTreeMap<String, String>>,
+    /// Whether the entry point of the image ignores its arguments.
+    pub(super) bypasses_entrypoint: bool,
 }
 
-fn list<T: AsRef<str>>(words: impl IntoIterator<Item = T>) -> Item {
+pub(super) fn list<T: AsRef<str>>(words: impl IntoIterator<Item = T>) -> Item {
     value(words.into_iter().map(|word| word.as_ref().to_owned()).collect::<Array>())
 }
 
-fn pairs(all: &BTreeMap<String, String>) -> Item {
+pub(super) fn pairs(all: &BTreeMap<String, String>) -> Item {
     value(
         all.iter().map(|(name, text)| (name.as_str(), Value::from(text))).collect::<InlineTable>(),
     )
 }
 
 /// Returns a table without the keys that have no value, or an empty one.
-fn table<'a>(keys: impl IntoIterator<Item = (&'a str, Option<Item>)>) -> Table {
+pub(super) fn table<'a>(keys: impl IntoIterator<Item = (&'a str, Option<Item>)>) -> Table {
     let is_empty = |it: &Item| {
         it.as_array().is_some_and(Array::is_empty)
             || it.as_inline_table().is_some_and(InlineTable::is_empty)
@@ -120,6 +127,10 @@ impl Proposal {
             (&mut all.assumes, &rule.assumes),
             (&mut all.unknown, &rule.unknown),
             (&mut all.warns, &rule.warns),
+            (&mut all.warns_without_image, &rule.warns_without_image),
+            (&mut all.doubts_of_command, &rule.doubts_of_command),
+            (&mut all.stock, &rule.stock),
+            (&mut all.build_tools, &rule.build_tools),
         ] {
             for text in from {
                 let text = fill(text)?.replace("  ", " ");
@@ -140,6 +151,8 @@ impl Proposal {
         all.runtime.extend(&rule.runtime);
         all.kind = rule.kind.or(all.kind);
         all.each_server |= rule.each_server;
+        all.keeps_files |= rule.keeps_files;
+        all.hides_data |= rule.hides_data;
         all.grpc |= rule.grpc;
         all.statuses.extend(&rule.statuses);
         all.vague |= rule.vague;
@@ -239,8 +252,13 @@ impl Proposal {
         usual.chain(own.cloned()).collect()
     }
 
-    fn kind(&self) -> Kind {
+    pub(super) fn kind(&self) -> Kind {
         self.all.kind.unwrap_or_default()
+    }
+
+    /// Returns whether the release is a site without any program.
+    pub(super) fn is_static(&self) -> bool {
+        self.kind() == Kind::Files && self.all.user.is_none()
     }
 
     /// Returns the kind of the project, for people, such as `Django with migrations`.
@@ -251,25 +269,6 @@ impl Proposal {
         } else {
             format!("{name} with {}", self.parts.join(", "))
         }
-    }
-
-    /// Returns the choices that the files do not prove, and what the servers need.
-    pub fn assumptions(&self) -> Vec<String> {
-        let writes = "the application writes only below the paths of `persist` and `writable`";
-        let has_code = self.kind() == Kind::Process || self.all.user.is_some();
-        self.all.assumes.iter().cloned().chain(has_code.then(|| writes.to_owned())).collect()
-    }
-
-    /// Returns what the files do not tell. Each text continues "baton does not know".
-    pub fn unknown(&self) -> Vec<String> {
-        let page = "a health check, so the probe asks for /. If that page redirects or needs a login, name one that answers with 200";
-        let lacks_page = self.all.probe.is_none() && !self.all.grpc && self.all.statuses.is_empty();
-        self.all.unknown.iter().cloned().chain(lacks_page.then(|| page.to_owned())).collect()
-    }
-
-    /// Returns faults of the project that would show in production.
-    pub fn warnings(&self) -> &[String] {
-        &self.all.warns
     }
 
     fn ready(&self) -> Table {
@@ -302,90 +301,21 @@ impl Proposal {
         Vec::from_iter(self.ready().to_string().lines()).join(", ")
     }
 
-    /// Returns the lines for the `node.toml` of each server.
-    pub fn node_toml(&self) -> String {
-        let (all, service) = (&self.all, &self.service);
-        let (port, parent) =
-            if self.kind() == Kind::Files { ("80", "/var/www") } else { ("8000", "/srv") };
-        let is_image = self.kind() == Kind::Image;
-        let port = all.port.as_deref().filter(|_| !is_image).unwrap_or(port);
-        let keys = table([
-            ("vars", Some(pairs(&BTreeMap::from([("port".to_owned(), port.to_owned())])))),
-            ("directory", (!is_image).then(|| value(format!("{parent}/{service}")))),
-            ("persist", (!is_image).then(|| list(&all.persist))),
-            ("user", all.user.as_ref().map(value)),
-        ]);
-        let secrets = all
-            .secrets
-            .as_ref()
-            .map(|it| format!("env_file = \"/etc/{service}.env\" # with {it}\n"));
-        let engine = if is_image {
-            "[groups.web.container]\nengine = \"docker\"\n[builds]\nweb = \"docker\"\n"
-        } else {
-            ""
-        };
-        format!("[groups.web]\n{keys}{}{engine}", secrets.unwrap_or_default())
-    }
-
     /// Returns the path of the Dockerfile that is built, if any.
     pub fn dockerfile(&self) -> Option<&str> {
         self.image.as_ref().map(|it| it.dockerfile.as_str())
-    }
-
-    /// Returns the commands that set up the group; none if a person must put a file on each server, such as `wp-config.php`.
-    pub fn group_commands(&self) -> Vec<String> {
-        let all = &self.all;
-        let kind = match (self.kind(), &all.user) {
-            (Kind::Process, None) => "",
-            (Kind::Process, Some(_)) => return Vec::new(),
-            (Kind::Files, None) => " --kind static",
-            (Kind::Files, Some(_)) => " --kind php",
-            (Kind::Image, _) => " --kind docker",
-        };
-        // PHP gets the group's variables, and then needs no such file.
-        let (dotenv, persist): (Vec<_>, Vec<_>) = all
-            .persist
-            .iter()
-            .map(String::as_str)
-            .partition(|it| it.starts_with(".env") && !kind.is_empty());
-        let is_plain = |path: &&str| {
-            path.chars().all(|it| it.is_ascii_alphanumeric() || "._-/".contains(it))
-                && !path.ends_with(".php")
-        };
-        if !persist.iter().all(is_plain) {
-            return Vec::new();
-        }
-        let persist = (!persist.is_empty()).then(|| format!(" --persist {}", persist.join(",")));
-        let port = all.port.as_deref().filter(|_| kind.is_empty()).unwrap_or("8000");
-        let create = format!(
-            "baton group create web{kind} --servers SERVER,… --port {port}{} --balancer SERVER",
-            persist.unwrap_or_default()
-        );
-        let secrets = all.secrets.as_deref().or(dotenv
-            .first()
-            .map(|_| "the values for production, and not those of your development .env file"));
-        let secrets = (!self.variables.is_empty() && secrets.is_none())
-            .then_some("the variables that it needs")
-            .or(secrets);
-        [create]
-            .into_iter()
-            .chain(secrets.map(|it| format!("baton env import -g web <FILE # with {it}")))
-            .collect()
     }
 
     /// Returns the text of the file.
     pub fn text(&self) -> String {
         let all = &self.all;
         let words = |command: &String| list(shlex::split(command).unwrap_or_default());
+        type Keys<'a> = Vec<(&'a str, Option<Item>)>;
         let commands = |named: &BTreeMap<String, String>,
-                        key,
-                        item: &dyn Fn(&str) -> Option<Item>| {
-            let entry = |(name, command)| {
-                table([
-                    ("name", Some(value(name))),
-                    ("command", Some(words(command))),
-                    (key, item(command)),
-                ])
+                        keys: &dyn Fn(&str, &str) -> Keys<'static>| {
+            let entry = |(name, command): (&String, &String)| {
+                let first = [("name", Some(value(name))), ("command", Some(words(command)))];
+                table(first.into_iter().chain(keys(name, command)))
             };
             (!named.is_empty()).then(|| named.iter().map(entry).collect::<ArrayOfTables>().into())
         };
@@ -406,13 +336,16 @@ impl Proposal {
             ),
             Kind::Image => (
                 "container",
-                table([(
-                    "port",
-                    all.port
-                        .as_ref()
-                        .and_then(|it| it.parse::<u16>().ok())
-                        .map(|it| value(i64::from(it))),
-                )]),
+                table([
+                    (
+                        "port",
+                        all.port
+                            .as_ref()
+                            .and_then(|it| it.parse::<u16>().ok())
+                            .map(|it| value(i64::from(it))),
+                    ),
+                    ("bypass_entrypoint", self.bypasses_entrypoint.then(|| value(true))),
+                ]),
             ),
         };
         let installs = |step: &&str| all.install.iter().any(|it| step.starts_with(it.as_str()));
@@ -458,19 +391,23 @@ impl Proposal {
             ("build", (!build.is_empty()).then(|| build.into())),
             (
                 "task",
-                commands(&all.tasks, "each_server", &|_| all.each_server.then(|| value(true))),
+                commands(&all.tasks, &|_, _| {
+                    vec![("each_server", all.each_server.then(|| value(true)))]
+                }),
             ),
             (
                 "worker",
-                commands(&all.workers, "once", &|command| {
-                    is_scheduler(command).then(|| value(true))
+                commands(&all.workers, &|name, command| {
+                    let once = ("once", is_scheduler(command).then(|| value(true)));
+                    vec![once, ("env", self.worker_env.get(name).map(pairs))]
                 }),
             ),
-            ("job", commands(&all.jobs, "schedule", &|_| Some(value("* * * * *")))),
+            ("job", commands(&all.jobs, &|_, _| vec![("schedule", Some(value("* * * * *")))])),
             ("ready", Some(self.ready().into())),
         ]);
         format!(
-            "# `baton config example baton.toml` explains every key.\n{}",
+            "# `baton config example baton.toml` explains every key.\n{}{}",
+            self.comments(),
             DocumentMut::from(file)
         )
     }

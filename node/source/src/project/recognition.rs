@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use regex_lite::{Captures, Regex, RegexBuilder};
 
+use super::dependencies::Dependencies;
 use super::files::{Project, is_plain};
 use super::knowledge::{Condition, Knowledge, Rule, Search};
 use super::proposal::Proposal;
@@ -14,6 +15,9 @@ type Facts = BTreeMap<String, String>;
 pub(super) struct Recognition<'a> {
     project: &'a Project,
     knowledge: &'a Knowledge,
+    dependencies: Dependencies,
+    /// Values that the project declares for its variables.
+    variables: &'a Facts,
     facts: Facts,
     proposal: Proposal,
 }
@@ -37,6 +41,7 @@ fn fill(facts: &Facts, text: &str) -> Result<String, String> {
                 let is_package = |it: &&str| it.contains('/') || value.ends_with("__init__.py");
                 path.strip_prefix("src/").filter(is_package).unwrap_or(path).replace('/', ".")
             }
+            "package" => value.split('/').next().unwrap_or_default().to_owned(),
             "path" => value.replace('.', "/"),
             "name" => value
                 .rsplit('/')
@@ -51,22 +56,64 @@ fn fill(facts: &Facts, text: &str) -> Result<String, String> {
 }
 
 impl<'a> Recognition<'a> {
+    pub(super) fn new(
+        project: &'a Project,
+        knowledge: &'a Knowledge,
+        variables: &'a Facts,
+    ) -> Self {
+        Self {
+            project,
+            knowledge,
+            dependencies: Dependencies::of(project),
+            variables,
+            facts: [("top".to_owned(), project.root())].into(),
+            proposal: Proposal::default(),
+        }
+    }
+
     /// Returns the proposal of the first entry that fits.
     ///
     /// # Errors
     /// A file that an entry needs cannot be read.
-    pub(super) fn of(
-        project: &'a Project,
-        knowledge: &'a Knowledge,
-    ) -> Result<Option<Proposal>, String> {
-        let mut it = Self {
-            project,
-            knowledge,
-            facts: [("top".to_owned(), project.root())].into(),
-            proposal: Proposal::default(),
+    pub(super) fn of_any(mut self) -> Result<Option<Proposal>, String> {
+        self.apply_shared("any")?;
+        Ok(self.apply_first(&self.knowledge.frameworks)?.then_some(self.proposal))
+    }
+
+    /// Returns the proposal for a project of which only the command in its Procfile is known.
+    pub(super) fn of_procfile(mut self) -> Result<Proposal, String> {
+        self.apply_shared("any")?;
+        self.apply_shared("procfile").map(|()| self.proposal)
+    }
+
+    /// Returns the proposal of the first of these entries that fits, or else that of the last one.
+    pub(super) fn of_named(mut self, entries: &[&Rule]) -> Result<Proposal, String> {
+        self.apply_shared("any")?;
+        for entry in entries {
+            if self.apply(entry)? {
+                return Ok(self.proposal);
+            }
+        }
+        let entry = entries.last().ok_or("no framework is named")?;
+        let mut facts = self.facts.clone();
+        facts.extend(entry.defaults.clone());
+        let mut lacking = None;
+        for condition in &entry.when {
+            if !self.holds(condition, &mut facts).unwrap_or(false) {
+                lacking.get_or_insert(condition);
+            }
+        }
+        let files = match lacking {
+            Some(Condition::Exists(file) | Condition::Search(Search { file, .. })) => file.as_str(),
+            None => "",
         };
-        it.apply_shared("any")?;
-        Ok(it.apply_first(&knowledge.frameworks)?.then_some(it.proposal))
+        let (name, files) = (entry.name.as_deref().unwrap_or_default(), files.replace(' ', ", "));
+        let doubt =
+            format!("the project does not look like {name} to baton, which has read {files}");
+        self.apply_with(entry, facts)
+            .map_err(|_| format!("{doubt}, and needs more to propose a command"))?;
+        self.proposal.all.warns.push(format!("{doubt}. Check the commands in baton.toml"));
+        Ok(self.proposal)
     }
 
     fn apply_shared(&mut self, name: &str) -> Result<(), String> {
@@ -87,14 +134,22 @@ impl<'a> Recognition<'a> {
     fn apply(&mut self, rule: &Rule) -> Result<bool, String> {
         let mut facts = self.facts.clone();
         for condition in &rule.when {
-            let holds = match condition {
-                Condition::Exists(paths) => !self.project.find(&fill(&facts, paths)?).is_empty(),
-                Condition::Search(search) => self.search(search, &mut facts)? != search.not,
-            };
-            if !holds {
+            if !self.holds(condition, &mut facts)? {
                 return Ok(false);
             }
         }
+        self.apply_with(rule, facts).map(|()| true)
+    }
+
+    fn holds(&self, condition: &Condition, facts: &mut Facts) -> Result<bool, String> {
+        Ok(match condition {
+            Condition::Exists(paths) => !self.project.find(&fill(facts, paths)?).is_empty(),
+            Condition::Search(search) => self.search(search, facts)? != search.not,
+        })
+    }
+
+    /// Takes the steps of a rule, with the facts of its conditions.
+    fn apply_with(&mut self, rule: &Rule, facts: Facts) -> Result<(), String> {
         self.facts = facts.clone();
         for (name, value) in &rule.facts {
             self.facts.insert(name.clone(), fill(&facts, value)?);
@@ -102,14 +157,21 @@ impl<'a> Recognition<'a> {
         rule.uses.iter().try_for_each(|name| self.apply_shared(name))?;
         self.proposal.take(rule, |text| fill(&self.facts, text))?;
         self.apply_first(&rule.first)?;
-        rule.also.iter().try_for_each(|it| self.apply(it).map(drop))?;
-        Ok(true)
+        rule.also.iter().try_for_each(|it| self.apply(it).map(drop))
     }
 
     /// Returns whether a file is found, and adds what it tells to the facts.
     fn search(&self, search: &Search, facts: &mut Facts) -> Result<bool, String> {
         if search.member {
             return Ok(self.project.1.is_some());
+        }
+        if let Some(name) = &search.dependency {
+            return Ok(self.dependencies.has(name));
+        }
+        if let Some(name) = &search.variable {
+            let value = self.variables.get(name).filter(|it| is_plain(it) && !it.contains(' '));
+            facts.extend(search.first.clone().zip(value.cloned()));
+            return Ok(value.is_some());
         }
         let (paths, wanted) = (
             self.project.find(&fill(facts, &search.file)?),

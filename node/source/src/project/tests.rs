@@ -1,5 +1,6 @@
 mod declared;
 mod runtimes;
+mod setups;
 
 use baton_protocol::baton_toml::service::{Probe, ServiceFile, parse};
 
@@ -24,8 +25,13 @@ fn proposed(files: &[(&str, &str)]) -> (Proposal, ServiceFile) {
     assert!(write(&directory, &proposal).unwrap_err().message.contains("stays as it is"));
     let file = parse(&std::fs::read_to_string(path).unwrap()).unwrap();
     assert_eq!(file.service.as_ref().unwrap().as_str(), "my-shop-2");
-    assert!(proposal.node_toml().parse::<toml::Table>().is_ok());
+    assert!(setup(&proposal).node_toml.parse::<toml::Table>().is_ok());
     (proposal, file)
+}
+
+/// Returns the commands for a proposal, without a mesh.
+fn setup(proposal: &Proposal) -> setup::Setup {
+    proposal.setup(Path::new("/nowhere"), &setup::Mesh::default())
 }
 
 const MANAGE: (&str, &str) =
@@ -59,7 +65,7 @@ fn django_is_probed_at_its_health_check_under_an_allowed_name() {
         ("package.json", "{,}"),
     ]);
     assert_eq!(proposal.found(), "Django with migrations, Celery, static files");
-    assert!(proposal.node_toml().contains("persist = [\"db.sqlite3\"]"));
+    assert!(setup(&proposal).node_toml.contains("persist = [\"db.sqlite3\"]"));
     assert_eq!(
         proposal.probe(),
         "http = \"http://127.0.0.1:${port}/healthz/\", host = \"shop.example\""
@@ -125,7 +131,7 @@ fn django_is_judged_by_its_settings_for_production_alone() {
         "{warnings}"
     );
     assert!(
-        proposal.node_toml().contains("env_file")
+        setup(&proposal).node_toml.contains("env_file")
             && proposal.text().contains("mysite.settings.production")
     );
 }
@@ -135,7 +141,7 @@ fn only_literal_hosts_and_real_routes_count_and_the_rest_is_named_as_unknown() {
     let (proposal, _) =
         proposed(&[MANAGE, ("mysite/settings.py", "ALLOWED_HOSTS = [os.environ['DJANGO_HOST']]")]);
     assert!(
-        !proposal.probe().contains("host") && proposal.unknown().concat().contains("ALLOWED_HOSTS")
+        !proposal.probe().contains("host") && proposal.text().contains("Assumed: ALLOWED_HOSTS")
     );
     let (proposal, _) = proposed(&[
         ("package.json", "{}"),
@@ -376,7 +382,7 @@ fn wordpress_releases_its_settings_only_if_git_has_them_and_the_password_is_a_va
         let excluded = baton_files::exclusions::Exclusions::of(&directory).unwrap();
         assert_eq!(!excluded.covers_file("wp-config.php".as_ref()), is_released, "{script}");
         assert!(excluded.covers_file("wp-config.php.bak".as_ref()));
-        let commands = proposal.group_commands().concat();
+        let commands = setup(&proposal).commands.concat();
         assert_eq!(commands.contains("--persist wp-content/uploads "), is_released, "{commands}");
     }
 }
@@ -400,6 +406,92 @@ fn no_name_in_a_project_becomes_a_command_of_the_shell() {
 fn the_advice_imports_no_values_for_development() {
     let (proposal, _) =
         proposed(&[("artisan", ""), ("public/index.php", ""), (".env", "APP_DEBUG=true")]);
-    let import = proposal.group_commands().pop().unwrap();
-    assert!(import.contains("env import") && import.contains("values for production"), "{import}");
+    let import = setup(&proposal).commands.pop().unwrap();
+    assert!(import.contains("env import") && import.ends_with("<.env.production"), "{import}");
+    assert!(proposal.findings(&setup(&proposal)).concat().contains("values for production"));
+}
+
+#[test]
+fn django_with_computed_names_is_known_by_its_dependencies_and_its_uploads_are_named() {
+    let (proposal, file) = proposed(&[
+        ("manage.py", "from cms.utils import start\nstart()"),
+        ("requirements.txt", "Django>=4.2 ; python_version > '3'"),
+        ("cms/wsgi.py", ""),
+        ("cms/settings.py", "MEDIA_ROOT = os.path.join(ROOT, *MEDIA_URL.split('/'))"),
+    ]);
+    assert_eq!(file.spec.unwrap().run.command.last().unwrap(), "cms.wsgi");
+    assert!(proposal.unknown().concat().contains("MEDIA_ROOT"));
+    assert!(
+        setup(&proposal).commands[0].contains("--servers SERVER --port 8000 --second-port 8001")
+    );
+}
+
+#[test]
+fn a_named_framework_counts_in_any_spelling_whatever_the_files_show() {
+    let (_root, directory) = project(&[("package.json", "{}"), ("index.html", "")]);
+    let found =
+        |name| propose(&directory, Some(name), Wanted::Best).map_err(|failed| failed.message);
+    for name in ["nextjs", " Next.js", "next"] {
+        let proposal = found(name).unwrap();
+        assert!(proposal.text().contains("next/dist/bin/next"));
+        assert!(proposal.warnings().concat().contains("does not look like Next.js"));
+    }
+    assert!(found("flask").unwrap().text().contains("app:app"));
+    assert!(found("static").unwrap().warnings().is_empty());
+    assert!(found("djngo").unwrap_err().contains("django, "));
+    assert!(found("rust").unwrap_err().contains("Cargo.toml"));
+}
+
+#[test]
+fn a_sqlite_driver_gets_the_first_warning_also_beside_a_dockerfile() {
+    let image = ("Dockerfile", "FROM debian\nCOPY . .\nCMD ./start");
+    for (files, driver) in [
+        (
+            &[(
+                "package.json",
+                r#"{"main": "a.js", "dependencies": {"express": "5", "better-sqlite3": "12"}}"#,
+            )][..],
+            "better-sqlite3",
+        ),
+        (&[("go.mod", "require (\n\tmodernc.org/sqlite v1.3.0\n)")], "modernc.org/sqlite"),
+        (
+            &[image, ("prisma/schema.prisma", "datasource db {\n  provider = \"sqlite\"\n}")],
+            "prisma/sqlite",
+        ),
+        (
+            &[
+                image,
+                ("src/Api/Api.csproj", "<PackageReference Include=\"Microsoft.Data.Sqlite\" />"),
+            ],
+            "microsoft.data.sqlite",
+        ),
+        (
+            &[image, ("Cargo.toml", "[dependencies]\nsqlx = { features = ['sqlite'] }")],
+            "sqlx/sqlite",
+        ),
+    ] {
+        let (proposal, _) = proposed(files);
+        let first = proposal.findings(&setup(&proposal)).remove(0);
+        assert!(first.contains(&format!("SQLite driver, {driver}.")), "{first}");
+        assert!(setup(&proposal).commands[0].contains("--second-port"));
+    }
+    let (indirect, _) = proposed(&[("go.mod", "require modernc.org/sqlite v1.3.0 // indirect")]);
+    assert!(indirect.warnings().is_empty());
+}
+
+#[test]
+fn stock_sentences_are_comments_and_the_list_has_only_what_the_project_shows() {
+    let plain =
+        [("package.json", r#"{"scripts": {"start": "node a.js"}}"#), ("a.js", "app.listen(PORT)")];
+    let (proposal, _) = proposed(&plain);
+    assert_eq!(proposal.findings(&setup(&proposal)), [""; 0]);
+    assert!(proposal.text().contains("# baton does not know a health check"));
+    let more = [("database/migrations/1_users.ts", ""), ("render.yaml", "")];
+    let (proposal, _) = proposed(&[plain, more].concat());
+    let findings = proposal.findings(&setup(&proposal));
+    assert!(
+        findings[0].contains("database/migrations")
+            && findings[1].starts_with("not used: render.yaml"),
+        "{findings:?}"
+    );
 }

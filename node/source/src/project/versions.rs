@@ -1,46 +1,157 @@
 //! Versions of runtimes, from the places at which a project declares them.
 
 use baton_protocol::baton_toml::runtime::Tool;
+use baton_protocol::text::shorten;
+use serde_json::Value;
 
 use super::files::Project;
 use super::recognition::pattern;
 
-/// Files, and the pattern whose first group is a version or a range. `TOOL` stands for the names that version managers have for it.
-type Place = (&'static str, &'static str);
+/// Way in which a file states a version or a range.
+#[derive(Clone, Copy)]
+enum Form {
+    /// The first word of the file.
+    Word,
+    /// The value at a path in JSON or TOML.
+    Key(&'static str),
+    /// `packageManager` of `package.json`.
+    PackageManager,
+    /// A line of asdf with the name of the tool.
+    ToolVersions,
+    /// The table `[tools]` of mise.
+    Mise,
+    /// The first group of a pattern, in a file that is a program, or XML.
+    Pattern(&'static str),
+}
+
+/// Files, and their form.
+type Place = (&'static str, Form);
 
 const MANAGERS: [Place; 2] = [
-    (".tool-versions", r"^(?:TOOL)\s+\D*(\d[\d.]*)"),
-    ("mise.toml .mise.toml", r#"^(?:TOOL)\s*=\s*["']\D*(\d[\d.]*)"#),
+    (".tool-versions", Form::ToolVersions),
+    ("mise.toml .mise.toml .config/mise.toml", Form::Mise),
 ];
-const ONE: &str = r"\A\s*(?:v|[a-z]+-)?(\d[\d.]*)";
 const NODE: [Place; 3] = [
-    (".nvmrc .node-version", ONE),
-    ("package.json", r#""volta"\s*:[^}]*"node"\s*:\s*"([^"]+)"#),
-    ("package.json", r#""engines"\s*:[^}]*"node"\s*:\s*"([^"]+)"#),
+    (".nvmrc .node-version", Form::Word),
+    ("package.json", Form::Key("/volta/node")),
+    ("package.json", Form::Key("/engines/node")),
 ];
-const PYTHON: [Place; 3] = [
-    (".python-version runtime.txt", ONE),
+const PYTHON: [Place; 6] = [
+    (".python-version runtime.txt", Form::Word),
+    ("pyproject.toml", Form::Key("/project/requires-python")),
+    ("pyproject.toml", Form::Key("/tool/poetry/dependencies/python")),
+    ("setup.cfg setup.py", Form::Pattern(r#"^\s*python_requires\s*=\s*["']?([<>=~\d][^"'\n]*)"#)),
+    ("Pipfile", Form::Key("/requires/python_full_version")),
+    ("Pipfile", Form::Key("/requires/python_version")),
+];
+const RUBY: [Place; 2] =
+    [("Gemfile", Form::Pattern(r#"^ruby[ \t]*\(?["']([^"'\n]+)"#)), (".ruby-version", Form::Word)];
+const JAVA: [Place; 4] = [
+    (".java-version", Form::Word),
+    (".sdkmanrc system.properties", Form::Pattern(r"^(?:java|java\.runtime\.version) *= *(\S+)")),
     (
-        "pyproject.toml setup.cfg setup.py",
-        r#"^\s*(?:requires-python|python|python_requires)\s*=\s*["']?([<>=~^\d][^"'\n]*)"#,
+        "pom.xml",
+        Form::Pattern(
+            r"<(?:java\.version|maven\.compiler\.(?:release|target|source))>(?:1\.)?(\d+)",
+        ),
     ),
-    ("Pipfile", r#"^python_(?:full_)?version\s*=\s*["']([\d.]+)"#),
-];
-const RUBY: [Place; 2] = [("Gemfile", r#"^ruby\s*\(?["']([^"']+)"#), (".ruby-version", ONE)];
-const JAVA: [Place; 3] = [
-    (".java-version .sdkmanrc system.properties", r"(?:\A|java=|version=)(?:1\.)?(\d+)"),
-    ("pom.xml", r"<(?:java\.version|maven\.compiler\.(?:release|target|source))>(?:1\.)?(\d+)"),
     (
         "build.gradle build.gradle.kts",
-        r#"(?:JavaLanguageVersion\.of\(|jvmToolchain\(|sourceCompatibility\s*=\s*(?:JavaVersion\.VERSION_|["'])?)(?:1[._])?(\d+)"#,
+        Form::Pattern(
+            r#"(?:JavaLanguageVersion\.of\(|jvmToolchain\(|sourceCompatibility\s*=\s*(?:JavaVersion\.VERSION_|["'])?)(?:1[._])?(\d+)"#,
+        ),
     ),
 ];
-const GO: [Place; 2] = [("go.mod", r"^toolchain go([\d.]+)"), ("go.mod", r"^go ([\d.]+)")];
-const PNPM: [Place; 2] = [
-    ("package.json", r#""packageManager"\s*:\s*"pnpm@([\d.]+)"#),
-    ("package.json", r#""engines"\s*:[^}]*"pnpm"\s*:\s*"([^"]+)"#),
+const GO: [Place; 2] = [
+    ("go.mod", Form::Pattern(r"^toolchain go([\d.]+)")),
+    ("go.mod", Form::Pattern(r"^go ([\d.]+)")),
 ];
-const YARN: [Place; 1] = [("package.json", r#""packageManager"\s*:\s*"yarn@([\d.]+)"#)];
+const PNPM: [Place; 2] =
+    [("package.json", Form::PackageManager), ("package.json", Form::Key("/engines/pnpm"))];
+const YARN: [Place; 1] = [("package.json", Form::PackageManager)];
+
+/// Names of the lines of Node.js with long-term support (nodejs/Release, `CODENAMES.md`).
+const CODENAMES: [(&str, &str); 9] = [
+    ("dubnium", "10"),
+    ("erbium", "12"),
+    ("fermium", "14"),
+    ("gallium", "16"),
+    ("hydrogen", "18"),
+    ("iron", "20"),
+    ("jod", "22"),
+    ("krypton", "24"),
+    ("lithium", "26"),
+];
+
+/// Characters of a declaration that a message quotes.
+const QUOTED_MAX: usize = 40;
+
+impl Form {
+    /// Returns what a file says about the tool with these `names`.
+    fn read(self, project: &Project, path: &str, names: &[&str]) -> Option<String> {
+        let text = || project.read(path).ok();
+        let found = match self {
+            Self::Word => text()?
+                .split(|c: char| c.is_whitespace() || c == '#')
+                .find(|word| !word.is_empty())?
+                .to_owned(),
+            Self::Key(key) => version_of(project.values(path).pointer(key)?)?,
+            Self::PackageManager => {
+                let file = project.values(path);
+                let (name, version) = file.get("packageManager")?.as_str()?.split_once('@')?;
+                names.contains(&name).then(|| version.split('+').next())??.to_owned()
+            }
+            Self::ToolVersions => text()?.lines().find_map(|line| {
+                let mut words = line.split_whitespace();
+                names.contains(&words.next()?).then(|| words.next())?.map(str::to_owned)
+            })?,
+            Self::Mise => {
+                let file = project.values(path);
+                names.iter().find_map(|name| version_of(file.get("tools")?.get(name)?))?
+            }
+            Self::Pattern(wanted) => {
+                pattern(wanted).ok()?.captures(&text()?)?.get(1)?.as_str().to_owned()
+            }
+        };
+        Some(found.trim().to_owned()).filter(|found| !found.is_empty())
+    }
+}
+
+/// Returns a version, the first of several, or that in a table of options.
+fn version_of(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) => Some(number.to_string()),
+        Value::Array(all) => version_of(all.first()?),
+        other => version_of(other.get("version")?),
+    }
+}
+
+/// Returns the version or the range that a declaration means; `None` for one such as `system` or `pypy3.10`.
+fn meaning(tool: Tool, declared: &str) -> Option<String> {
+    let text = declared.to_ascii_lowercase();
+    if let Some(line) = text.strip_prefix("lts").filter(|_| tool == Tool::Node) {
+        return match line.trim_start_matches(['/', '-']) {
+            "" | "*" => Some("*".to_owned()),
+            line => {
+                CODENAMES.iter().find(|(name, _)| *name == line).map(|(_, it)| (*it).to_owned())
+            }
+        };
+    }
+    if ["latest", "stable", "current", "node", "*", "x"].contains(&text.as_str()) {
+        return Some("*".to_owned());
+    }
+    if text.starts_with(['<', '>', '=', '~', '^', '!']) || text.contains([' ', '|', ',']) {
+        return text.contains(|c: char| c.is_ascii_digit()).then_some(text);
+    }
+    // Java has the name of its vendor before the number, and called version 8 "1.8".
+    let prefix = match tool {
+        Tool::Java => r"(?:[a-z][a-z0-9]*-)*(?:1\.)?".to_owned(),
+        _ => format!("(?:v|{}-|prefix:)?", tool.name()),
+    };
+    let found = pattern(&format!(r"\A{prefix}(\d+(?:\.\d+)*)")).ok()?.captures(&text)?;
+    Some(found.get(1)?.as_str().to_owned())
+}
 
 /// Returns what baton knows of a tool: its places, its names for managers and as an image, and the versions for a range, the usual one first.
 fn knowledge(tool: Tool) -> (&'static [Place], &'static str, &'static [&'static str]) {
@@ -63,13 +174,13 @@ fn numbers(version: &str) -> Vec<u32> {
     version.split('.').map_while(|it| it.parse().ok()).collect()
 }
 
-/// Returns whether the newest release that begins with `version` is in a range of npm, pip, Poetry or Bundler.
-pub(super) fn is_in(version: &str, range: &str) -> bool {
+/// Returns whether the newest release that begins with `version` is in a range of npm, pip, Poetry, Bundler or Composer.
+pub(crate) fn is_in(version: &str, range: &str) -> bool {
     let Ok(comparison) = pattern(r"(>=|<=|~>|~=|!=|==|[<>^~=])?\s*v?(\d[\d.]*)") else {
         return false;
     };
     let own = Vec::from_iter(numbers(version).into_iter().chain([u32::MAX]));
-    range.split("||").any(|all| {
+    range.split('|').filter(|all| !all.is_empty()).any(|all| {
         comparison.captures_iter(&all.replace(" - ", " <=")).all(|found| {
             let (sign, bound) = (
                 found.get(1).map_or("=", |it| it.as_str()),
@@ -93,37 +204,60 @@ pub(super) fn is_in(version: &str, range: &str) -> bool {
     })
 }
 
-/// Returns the version for `[runtime]`, and the declaration that it follows, if any. `images` are those of the project's Dockerfiles.
-pub(super) fn of(project: &Project, tool: Tool, images: &[&str]) -> (String, Option<String>) {
+/// Version for `[runtime]`.
+pub(super) struct Choice {
+    pub version: String,
+    /// Declaration that it follows, if any.
+    pub source: Option<String>,
+    /// Declarations that cannot be read, or that name another version.
+    pub unused: Vec<String>,
+}
+
+/// Chooses the version of a tool. `images` are those of the project's Dockerfiles.
+pub(super) fn of(project: &Project, tool: Tool, images: &[&str]) -> Choice {
     let (places, names, usual) = knowledge(tool);
-    let managers = MANAGERS.iter().filter(|_| !names.is_empty());
     let (first, others) = places.split_at(places.len().min(1));
-    let found = first.iter().chain(managers).chain(others).find_map(|(files, wanted)| {
-        let wanted = pattern(&wanted.replace("TOOL", names)).ok()?;
+    let (mut found, spellings) = (Vec::new(), Vec::from_iter(names.split_terminator('|')));
+    for (files, form) in first.iter().chain(&MANAGERS).chain(others) {
         // A member of a workspace has what its top declares.
-        let paths = files
-            .split(' ')
-            .flat_map(|it| [it.to_owned(), format!("/{it}")])
-            .flat_map(|it| project.find(&it));
-        paths.into_iter().find_map(|path| {
-            Some((
-                wanted.captures(&project.read(&path).ok()?)?.get(1)?.as_str().trim().to_owned(),
-                path,
-            ))
-        })
-    });
+        let paths = files.split(' ').flat_map(|it| [it.to_owned(), format!("/{it}")]);
+        for path in paths.flat_map(|it| project.find(&it)) {
+            let Some(declared) = form.read(project, &path, &spellings) else { continue };
+            let source = format!("{} in {path}", shorten(&declared, QUOTED_MAX));
+            let entry = (meaning(tool, &declared), source);
+            found.extend((!found.contains(&entry)).then_some(entry));
+        }
+    }
     let of_image = || {
         let wanted = pattern(&format!(r"(?:^|/)(?:{names}):(\d[\d.]*)"))
             .ok()
             .filter(|_| !names.is_empty())?;
-        images.iter().find_map(|it| {
-            Some((wanted.captures(it)?.get(1)?.as_str().to_owned(), "the Dockerfile".to_owned()))
-        })
+        let version = images.iter().find_map(|it| wanted.captures(it)?.get(1))?.as_str();
+        Some((version.to_owned(), format!("{version} in the Dockerfile")))
     };
+    let readable = found.iter().find_map(|(range, source)| Some((range.clone()?, source.clone())));
+    let (version, source) = match readable.or_else(of_image) {
+        Some((range, source)) => (within(project, tool, &range), Some(source)),
+        None => {
+            let default = of_lock_file(project, tool).or(usual.first().copied());
+            (default.unwrap_or("latest").to_owned(), None)
+        }
+    };
+    let unused = found.into_iter().filter(|(_, it)| Some(it) != source.as_ref());
+    let unused = unused.filter_map(|(range, source)| match range {
+        None => {
+            Some(format!("{source}, which is no version of {} that baton can install", tool.name()))
+        }
+        Some(range) if is_in(&version, &range) => None,
+        Some(_) => Some(format!("{source}, because [runtime] has {} {version}", tool.name())),
+    });
+    Choice { unused: unused.collect(), version, source }
+}
+
+/// Returns the version for `[runtime]` that follows a version or a range.
+fn within(project: &Project, tool: Tool, declared: &str) -> String {
+    let usual = knowledge(tool).2;
     let default = usual.first().copied().unwrap_or("latest");
-    let Some((declared, file)) = found.or_else(of_image) else {
-        return (of_lock_file(project, tool).unwrap_or(default).to_owned(), None);
-    };
     let is_one = declared.chars().all(|it| it.is_ascii_digit() || it == '.');
     // Bundler and the package managers insist on their exact version. Otherwise any patch will do, as not each is available.
     let is_pinned =
@@ -144,12 +278,11 @@ pub(super) fn of(project: &Project, tool: Tool, images: &[&str]) -> (String, Opt
     let least = Vec::from_iter(least.iter().take(kept).map(u32::to_string)).join(".");
     let fitting = usual
         .iter()
-        .find(|it| (!is_one || (kept == 2 && !least.contains('.'))) && is_in(it, &declared));
-    let version = fitting.map_or_else(
+        .find(|it| (!is_one || (kept == 2 && !least.contains('.'))) && is_in(it, declared));
+    fitting.map_or_else(
         || if least.is_empty() { default.to_owned() } else { least },
         |it| (*it).to_owned(),
-    );
-    (version, Some(format!("{declared} in {file}")))
+    )
 }
 
 /// Returns the version of a package manager that reads the project's lock file.

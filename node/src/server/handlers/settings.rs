@@ -242,6 +242,24 @@ pub(crate) async fn build_variables(
     Ok(Json((!text.is_empty()).then_some(file)))
 }
 
+pub(crate) async fn service_variables(
+    State(node): Node,
+    Path(group): Path<String>,
+) -> Reply<PathBuf> {
+    let name: GroupName = parsed(&group)?;
+    let variables = look(&node, move |this, _| this.service_variables(&name)).await?.0;
+    let variables = variables.ok_or_else(|| {
+        Problem::refused(format!("this server does not have the variables of {group}"))
+    })?;
+    let text = unit_file::variables(
+        variables.iter().map(|(name, value)| (name.as_str(), value.0.as_str())),
+    );
+    let file = environment::of_builds(&group);
+    replace_private(&file, &text)
+        .map_err(|error| Problem::busy(format!("{}: {error}", file.display())))?;
+    Ok(Json(file))
+}
+
 pub(crate) async fn reload(State(reloader): State<Reloader>) -> Reply<Accepted> {
     reloader.reload().await.map(|()| Json(Accepted::default())).map_err(Problem::refused)
 }

@@ -252,7 +252,10 @@ const SECTIONS: [(&str, &[&str]); 11] = [
     ),
     ("runtime", &runtime::KEYS),
     ("worker", &["name", "command", "once", "env", "stop_signal", "stop_timeout"]),
-    ("container", &["port", "entrypoint", "user", "memory", "cpus", "arguments"]),
+    (
+        "container",
+        &["port", "entrypoint", "bypass_entrypoint", "user", "memory", "cpus", "arguments"],
+    ),
 ];
 
 /// Keys of a container that only a server's configuration may have.

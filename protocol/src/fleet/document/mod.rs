@@ -114,6 +114,11 @@ impl Document {
         self.behind = behind.map(|behind| behind.networks).unwrap_or_default();
     }
 
+    /// Returns whether baton writes the whole site on the balancers.
+    pub fn has_balancer_site(&self) -> bool {
+        self.site.default_server || !self.domains.is_empty()
+    }
+
     /// Returns the domains with the kind of their certificate.
     pub fn served_domains(&self) -> Domains {
         Domains {

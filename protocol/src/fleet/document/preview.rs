@@ -31,6 +31,9 @@ pub struct ServerFit {
     pub is_prepared: bool,
     /// Whether the service has a unit of its own, which baton does not stop.
     pub is_adopted: bool,
+    /// Whether it is to be a balancer, and runs none that a person has set up.
+    #[serde(default)]
+    pub is_bare: bool,
     /// Places with data of the group's users, if the server or a path is to go.
     pub data: Vec<String>,
 }
@@ -102,6 +105,8 @@ pub struct Preview {
     pub prepared: BTreeSet<NodeName>,
     /// Servers whose service has a unit of its own.
     pub adopted: BTreeSet<NodeName>,
+    /// Balancers on which no nginx or HAProxy of a person runs.
+    pub bare: BTreeSet<NodeName>,
     /// Servers in service that have not answered.
     pub silent: BTreeSet<NodeName>,
     /// Places with data that stay on each server.
@@ -136,6 +141,8 @@ impl Fleet {
                 .names_of(answers.iter().filter(|(_, fit)| fit.is_prepared).map(|(node, _)| node)),
             adopted: self
                 .names_of(answers.iter().filter(|(_, fit)| fit.is_adopted).map(|(node, _)| node)),
+            bare: self
+                .names_of(answers.iter().filter(|(_, fit)| fit.is_bare).map(|(node, _)| node)),
             silent: self.names_of(
                 group
                     .members

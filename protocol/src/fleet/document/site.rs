@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::values::{Size, Time, list, optional};
+use super::values::{Size, Time, list, one, optional};
 use crate::behind::Network;
 
 /// Networks of a CDN. CloudFront has about 200.
@@ -28,6 +28,9 @@ pub struct SiteSettings {
     /// Networks of a CDN, whose `X-Forwarded-For` names the client.
     #[serde(deserialize_with = "list")]
     pub cdn: BTreeSet<Network>,
+    /// Whether nginx on the balancers serves the group without a domain: by HTTP, for each name that no other site has.
+    #[serde(deserialize_with = "one")]
+    pub default_server: bool,
 }
 
 impl SiteSettings {

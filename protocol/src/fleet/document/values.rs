@@ -175,7 +175,12 @@ fn text_of(value: Value) -> Result<String, String> {
 }
 
 /// Reads a value, with or without quotes.
-pub(super) fn one<'de, D: Deserializer<'de>, T: Spelled>(input: D) -> Result<T, D::Error> {
+pub(super) fn one<'de, D: Deserializer<'de>, T: Spelled + Deserialize<'de>>(
+    input: D,
+) -> Result<T, D::Error> {
+    if !input.is_human_readable() {
+        return T::deserialize(input);
+    }
     text_of(Value::deserialize(input)?).and_then(|text| T::read(&text)).map_err(D::Error::custom)
 }
 

@@ -41,6 +41,20 @@ impl Fleet {
             .collect()
     }
 
+    /// Returns the variables that the next release of a group gets. Code of that release will see them, so only a `node` that runs the
+    /// group gets an answer, even if the `holders` have the recovery key.
+    pub fn service_variables(
+        &self,
+        name: &GroupName,
+        node: NodeId,
+        holders: &[&SecretKey],
+    ) -> Option<BTreeMap<String, Secret>> {
+        let group = self.groups.get(name).filter(|group| group.members.contains_key(&node))?;
+        let newest = group.settings.revision(group.settings.newest);
+        let values = self.vault(name)?.open(group.settings.keys(), &newest, holders);
+        (values.len() == newest.variables.len()).then_some(values)
+    }
+
     /// Returns the member that an order has named for the builds of a group.
     pub fn builder_of(&self, name: &GroupName) -> Option<NodeId> {
         self.builder(self.groups.get(name)?.settings.definition.as_ref()?.builder?)

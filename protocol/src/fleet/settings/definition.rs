@@ -173,12 +173,29 @@ impl Definition {
         }
     }
 
+    /// Returns whether baton writes the whole site on the balancers.
+    pub fn has_balancer_site(&self) -> bool {
+        self.site.default_server || self.has_domains()
+    }
+
+    fn has_domains(&self) -> bool {
+        self.domains.as_ref().is_some_and(|domains| !domains.names.is_empty())
+    }
+
+    fn check_default_server(&self) -> Result<(), String> {
+        match self.site.default_server && (self.has_domains() || self.behind.is_some()) {
+            true => {
+                Err("default_server under [site] is for a group without domains and without behind"
+                    .to_owned())
+            }
+            false => Ok(()),
+        }
+    }
+
     /// Checks that the other parts fit an outer balancer, if there is one.
     fn check_behind(&self, level: Level) -> Result<(), String> {
         let Some(behind) = &self.behind else { return Ok(()) };
-        if !self.balancers.is_empty()
-            || self.domains.as_ref().is_some_and(|it| !it.names.is_empty())
-        {
+        if !self.balancers.is_empty() || self.has_domains() {
             return Err("with --behind, your own balancer has the domain and sends to the servers. It does not go with --balancer or --domain".to_owned());
         }
         if self.layout.kind.is_some_and(GroupKind::is_site) {
@@ -337,6 +354,7 @@ impl Fleet {
         if definition.balancers.len() > WATCHERS_MAX {
             return Err(Refusal::Limit(format!("a group has at most {WATCHERS_MAX} balancers")));
         }
+        definition.check_default_server().map_err(Refusal::Order)?;
         definition.site.check().map_err(Refusal::Order)
     }
 

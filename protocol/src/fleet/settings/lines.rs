@@ -146,7 +146,7 @@ impl Group {
         let Some(lines) = &self.settings.lines else { return BTreeSet::new() };
         let serves = self.members.contains_key(&node);
         let is_front = (serves && self.behind().is_some())
-            || (self.names_balancer(node) && !self.domains().is_empty());
+            || (self.names_balancer(node) && self.has_balancer_site());
         &LinePart::for_role(serves, is_front) & &lines.parts
     }
 }

@@ -79,10 +79,7 @@ fn five_commands(engine: &str) {
     ["web1", "web2"].into_iter().for_each(|it| lab[it].start_engine(engine, true));
     put_base(&lab["web1"], engine);
     put_project(&lab);
-    assert_has(
-        &typed(&lab, "baton new", 0),
-        &["found a Dockerfile", "--dockerfile none", "--kind docker"],
-    );
+    assert_has(&typed(&lab, "baton new", 0), &["found a Dockerfile", "--kind docker"]);
     laptop.put_file("/tmp/steps", STEPS);
     typed(&lab, "cat /tmp/steps >>baton.toml", 0);
     let create = "baton group create web --servers web1,web2 --port 8000 --balancer lb1 --persist /var/kept --yes";

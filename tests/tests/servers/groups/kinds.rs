@@ -37,7 +37,8 @@ fn two_slots_behind_nginx_get_vars_paths_and_secrets_without_a_failed_request() 
     let Some(lab) = mesh(&["web1", "web2", "lb1"]) else { return };
     let (web1, web2, lb1) = (&lab["web1"], &lab["web2"], &lab["lb1"]);
     let create = "baton group create web --servers web1,web2 --port 8000 --balancer lb1";
-    assert!(say(web1, create, 1).contains("neither nginx nor HAProxy runs there"));
+    let without_site = format!("{create} --default-server=false");
+    assert!(say(web1, &without_site, 1).contains("neither nginx nor HAProxy runs there"));
     lb1.output("systemctl enable --now nginx");
     assert!(say(web1, create, 0).contains("include /etc/nginx/baton/web.conf;"));
     lb1.put_file("/etc/nginx/sites-enabled/default", SITE);

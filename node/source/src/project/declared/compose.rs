@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use regex_lite::{Captures, Regex};
 use serde_json::Value;
 
 use super::{
-    BACKING, Build, Declared, TEMPLATES, asked_by, entries, has_word, items, joined, parse, quoted,
-    take, text, variables, words,
+    BACKING, Build, Declared, TEMPLATES, asked_by, entries, has_word, is_secret, items, joined,
+    parse, quoted, take, text, variables, words,
 };
 use crate::dockerfile::expand;
 use crate::project::files::{Project, is_plain};
@@ -112,6 +113,61 @@ fn interpolate(value: &mut Value) {
     }
 }
 
+/// Leaves the variables without a default in a command to a shell in the container, and returns their names.
+fn defer_variables(command: &mut Value) -> Vec<String> {
+    let Ok(variable) = Regex::new(r"\$\$|\$(\w+)|\$\{(\w+)(?::?\?[^}]*)?\}") else {
+        return Vec::new();
+    };
+    let mut names = Vec::new();
+    let mut defer = |text: &str| {
+        let deferred = variable.replace_all(text, |found: &Captures<'_>| {
+            let Some(name) = found.get(1).or(found.get(2)) else { return "$$".to_owned() };
+            names.push(name.as_str().to_owned());
+            format!("$${{{}}}", name.as_str())
+        });
+        deferred.into_owned()
+    };
+    match command {
+        Value::String(line) => *line = defer(line),
+        Value::Array(all) => {
+            let typed = Vec::from_iter(all.iter().filter_map(text));
+            let words = Vec::from_iter(typed.iter().map(|word| defer(word)));
+            let quote = |word: &String| {
+                format!(
+                    "\"{}\"",
+                    word.replace('\\', "\\\\").replace('"', "\\\"").replace('`', "\\`")
+                )
+            };
+            *command = match words == typed || typed.get(1).is_some_and(|option| option == "-c") {
+                true => words.into(),
+                false => {
+                    format!("exec {}", Vec::from_iter(words.iter().map(quote)).join(" ")).into()
+                }
+            };
+        }
+        _ => {}
+    }
+    names
+}
+
+/// Returns each volume of a service as `SOURCE:PATH:MODE`.
+fn take_mounts(service: &mut Value) -> Vec<String> {
+    let mount = |it: Value| {
+        let part = |name| it.get(name).and_then(text).unwrap_or_default();
+        let mode = if part("read_only") == "true" || part("type") == "tmpfs" { "ro" } else { "" };
+        text(&it).unwrap_or_else(|| format!("{}:{}:{mode}", part("source"), part("target")))
+    };
+    items(take(service, "/volumes")).into_iter().map(mount).collect()
+}
+
+/// Takes out the keys that [`build_of`] has read.
+fn take_build(service: &mut Value) {
+    for path in ["/build/context", "/build/dockerfile", "/build/target", "/build/args"] {
+        take(service, path);
+    }
+    service.get_mut("build").filter(|it| it.is_string()).map(Value::take);
+}
+
 fn build_of(directory: &str, service: &Value) -> Option<Build> {
     let build = service.get("build")?;
     let key = |name| build.get(name).and_then(text);
@@ -141,6 +197,9 @@ fn names_host(command: &[String], hosts: &[&str]) -> bool {
 }
 
 fn of_file(project: &Project, name: &str, mut file: Value) -> Declared {
+    let commands = file.get_mut("services").and_then(Value::as_object_mut).into_iter().flatten();
+    let commands = commands.filter_map(|(_, service)| service.get_mut("command"));
+    let deferred = Vec::from_iter(commands.flat_map(defer_variables));
     interpolate(&mut file);
     let (mut declared, directory) =
         (Declared::of(name), name.rsplit_once('/').map_or("", |it| it.0));
@@ -193,13 +252,20 @@ fn of_file(project: &Project, name: &str, mut file: Value) -> Declared {
             .filter(|_| has_same_image && !is_apart && !declared.is_for_development)
         {
             Some(command) if has_word(&name, &ONCE) || has_word(&command.join(" "), &ONCE[..3]) => {
-                _ = declared.tasks.insert(name, command)
+                declared.tasks.insert(name.clone(), command);
+                declared.add_companion(project, directory, &name, service);
             }
             Some(command) if goes_on(&name, &service, &command) => {
-                _ = declared.workers.insert(name, command)
+                declared.workers.insert(name.clone(), command);
+                declared.add_companion(project, directory, &name, service);
             }
             _ => declared.name_service("service", &name, &service),
         }
+    }
+    let taken = declared.web.iter().chain(declared.workers.values()).chain(declared.tasks.values());
+    let taken = String::from_iter(taken.flatten().map(String::as_str));
+    for variable in deferred.into_iter().filter(|name| taken.contains(&format!("${{{name}}}"))) {
+        declared.env.entry(variable).or_default();
     }
     file.as_object_mut().into_iter().for_each(|it| it.retain(|key, _| !key.starts_with("x-")));
     declared.name_rest(&file, &["version", "name", "volumes", "networks"], &format!("of {name}"));
@@ -215,17 +281,9 @@ impl Declared {
         mut service: Value,
     ) {
         self.build = build_of(directory, &service);
+        take_build(&mut service);
+        let mounts = take_mounts(&mut service);
         let mut key = |path| take(&mut service, path);
-        for path in ["/build/context", "/build/dockerfile", "/build/target", "/build/args"] {
-            key(path);
-        }
-        let mount = |it: Value| {
-            let part = |name| it.get(name).and_then(text).unwrap_or_default();
-            let mode =
-                if part("read_only") == "true" || part("type") == "tmpfs" { "ro" } else { "" };
-            text(&it).unwrap_or_else(|| format!("{}:{}:{mode}", part("source"), part("target")))
-        };
-        let mounts = Vec::from_iter(items(key("/volumes")).into_iter().map(mount));
         self.web = words(&key("/command"));
         let context = self.build.as_ref().and_then(|it| it.context.clone()).unwrap_or_default();
         let has_sources = |mount: &String| {
@@ -268,8 +326,36 @@ impl Declared {
         );
         self.env = variables(key("/environment"));
         key("/healthcheck");
-        service.get_mut("build").filter(|it| it.is_string()).map(Value::take);
         self.name_rest(&service, &FOREIGN, &place);
+    }
+
+    /// Adds the volumes and the variables of a worker or a task. All containers of a group share their volumes.
+    fn add_companion(
+        &mut self,
+        project: &Project,
+        directory: &str,
+        name: &str,
+        mut service: Value,
+    ) {
+        take_build(&mut service);
+        take_mounts(&mut service)
+            .iter()
+            .for_each(|mount| self.add_mount(project, directory, mount));
+        for (variable, value) in variables(take(&mut service, "/environment")) {
+            let differs = self.env.get(&variable) != Some(&value);
+            match value.filter(|value| differs && !value.is_empty()) {
+                Some(value) if self.workers.contains_key(name) && !is_secret(&variable) => {
+                    self.worker_env.entry(name.to_owned()).or_default().insert(variable, value);
+                }
+                Some(_) if self.env.contains_key(&variable) => self.unused.push(format!(
+                    "the own value of {variable} for the service {name} of {}",
+                    self.file
+                )),
+                _ => _ = self.env.entry(variable).or_default(),
+            }
+        }
+        take(&mut service, "/command");
+        self.name_rest(&service, &FOREIGN, &format!("of the service {name} in {}", self.file));
     }
 
     /// Adds `SOURCE:PATH:MODE` to the volumes, or names it if the service keeps no data there.
@@ -289,6 +375,7 @@ impl Declared {
             && !BUILT.iter().any(|it| Path::new(path).ends_with(it));
         match is_data && path.starts_with('/') && is_plain(path) && !path.contains([' ', '=', '@'])
         {
+            true if self.volumes.iter().any(|volume| volume == path) => {}
             true => self.volumes.push(path.to_owned()),
             false => self.unused.push(format!(
                 "the mount {} of {}",

@@ -1,6 +1,7 @@
 //! Files in which a project tells other tools how it runs in production. Each reader takes the keys that it knows out of its file, and names
 //! the rest.
 
+mod app_json;
 mod compose;
 mod fly;
 mod kamal;
@@ -35,6 +36,23 @@ pub(super) const BACKING: [&str; 12] = [
 /// Words in the name of a file that lists the names of variables.
 const TEMPLATES: [&str; 4] = ["example", "sample", "template", "dist"];
 
+/// Words in the name of a variable with a secret, or with an address that may have a password.
+const SECRETS: [&str; 13] = [
+    "secret",
+    "password",
+    "passwd",
+    "pass",
+    "pwd",
+    "key",
+    "token",
+    "salt",
+    "credentials",
+    "auth",
+    "dsn",
+    "url",
+    "uri",
+];
+
 /// Characters of a command that a message quotes.
 const QUOTED_MAX: usize = 70;
 
@@ -52,12 +70,20 @@ pub(super) struct Declared {
     /// Paths in the container that outlast it.
     pub volumes: Vec<String>,
     pub workers: BTreeMap<String, Vec<String>>,
+    /// Variables in which a worker differs from the service.
+    pub worker_env: BTreeMap<String, BTreeMap<String, String>>,
     /// Commands that run before a release starts.
     pub tasks: BTreeMap<String, Vec<String>>,
     /// Command of the process that gets the requests.
     pub web: Option<Vec<String>>,
     /// Variables of the service, with the values that the file has.
     pub env: BTreeMap<String, Option<String>>,
+    /// Values that hold wherever the application runs, also without a container.
+    pub settings: BTreeMap<String, String>,
+    /// Variables that are to get a random value.
+    pub random: BTreeSet<String>,
+    /// Whether the commands need no container.
+    pub is_for_process: bool,
     /// Things that baton has no use for.
     pub unused: Vec<String>,
 }
@@ -87,6 +113,7 @@ pub(super) fn all(project: &Project) -> Vec<Declared> {
         kamal::read(project),
         compose::read(project),
         procfile(project),
+        app_json::read(project),
         Some(names),
     ]
     .into_iter()
@@ -94,9 +121,10 @@ pub(super) fn all(project: &Project) -> Vec<Declared> {
     .collect()
 }
 
-/// Parses a file of TOML or YAML. The error is the declaration of a file that cannot be read.
+/// Parses a file of JSON, TOML or YAML. The error is the declaration of a file that cannot be read.
 fn parse(project: &Project, file: &str) -> Result<Value, Box<Declared>> {
     let parsed = project.read_whole(file).and_then(|text| match file.rsplit('.').next() {
+        Some("json") => serde_json::from_str(&text).map_err(|it| it.to_string()),
         Some("toml") => toml::from_str(&text).map_err(|it| it.message().to_owned()),
         _ => {
             // Kamal runs its file through ERB.
@@ -155,7 +183,7 @@ fn variables(value: Value) -> BTreeMap<String, Option<String>> {
 }
 
 /// Returns the words of a command. A line that needs a shell gets one.
-fn words(value: &Value) -> Option<Vec<String>> {
+pub(super) fn words(value: &Value) -> Option<Vec<String>> {
     let words = match value {
         Value::Array(all) => all.iter().filter_map(text).collect(),
         Value::String(line) => {
@@ -171,6 +199,11 @@ fn words(value: &Value) -> Option<Vec<String>> {
         _ => Vec::new(),
     };
     Some(words).filter(|it| it.first().is_some_and(|it| !it.is_empty()))
+}
+
+/// Returns whether the value of a variable is likely to be a secret, which no `baton.toml` may have.
+pub(super) fn is_secret(name: &str) -> bool {
+    has_word(name, &SECRETS)
 }
 
 /// Returns a command for a message.
@@ -265,6 +298,7 @@ impl Declared {
 /// A Procfile is no YAML: all text after the first colon is the command.
 fn procfile(project: &Project) -> Option<Declared> {
     let mut declared = Declared::of(project.find("Procfile").first()?);
+    declared.is_for_process = true;
     match project.read(&declared.file) {
         Err(why) => declared.unused.push(why),
         Ok(text) => {

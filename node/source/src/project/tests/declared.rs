@@ -67,7 +67,7 @@ fn compose_gives_port_probe_data_workers_and_migration_and_the_rest_is_named() {
         &proposal.text(),
         &["port = 8080", "${port}/up", "DB = \"/data/shop.db\"", "args = [\"MODE=live\"]"],
     );
-    assert_has(&proposal.group_commands().concat(), &["--kind docker", "--persist /data "]);
+    assert_has(&setup(&proposal).commands.concat(), &["--kind docker", "--persist /data "]);
     assert_has(
         &proposal.unused.concat(),
         &["service db (postgres:17)", "cap_add", "/etc/a.conf", "EXPOSE 3000"],
@@ -93,7 +93,7 @@ fn compose_for_development_gives_no_command_and_no_volume() {
     assert!(
         spec.workers.is_empty()
             && spec.run.command.is_empty()
-            && !proposal.group_commands().concat().contains("--persist")
+            && !setup(&proposal).commands.concat().contains("--persist")
     );
     assert_has(&proposal.unused.concat(), &["npm run dev", "/cache", "nodemon jobs"]);
 }
@@ -113,7 +113,7 @@ fn fly_and_kamal_give_the_same() {
             &["port = 81", "${port}/ok", "[\"bin/jobs\"]", "[\"node\", \"a\"]"],
         );
         assert_eq!(proposal.text().contains("bin/migrate"), file.0 == "fly.toml");
-        assert_has(&proposal.group_commands().concat(), &["--persist /data "]);
+        assert_has(&setup(&proposal).commands.concat(), &["--persist /data "]);
         assert_has(&proposal.unused.concat(), &[named]);
     }
 }
@@ -137,10 +137,7 @@ fn a_plain_process_takes_the_procfile_and_names_what_is_for_containers() {
         Vec::from_iter(commands.map(|it| it.join(" "))),
         ["venv/bin/celery -A mysite worker -B", "venv/bin/python manage.py migrate"]
     );
-    assert_has(
-        &proposal.unused.concat(),
-        &["gunicorn mysite.wsgi", "redis-server", "/app/seed", "Dockerfile"],
-    );
+    assert_has(&proposal.unused.concat(), &["redis-server", "/app/seed", "Dockerfile"]);
 }
 
 #[test]
@@ -181,6 +178,133 @@ fn nothing_becomes_a_worker_or_the_port_that_was_not_meant_so() {
         ("compose.yml", compose),
         ("Procfile", "worker: node mail.js"),
     ]);
-    assert!(file.spec.unwrap().workers.is_empty() && proposal.text().contains("port = 3000"));
-    assert_has(&proposal.unused.concat(), &["seed.js", "`once`", "mail.js", "port 9229"]);
+    let spec = file.spec.unwrap();
+    assert_eq!(
+        Vec::from_iter(spec.workers.values().map(|it| it.command.join(" "))),
+        ["node mail.js"]
+    );
+    assert!(spec.container.unwrap().bypass_entrypoint && proposal.text().contains("port = 3000"));
+    assert_has(&proposal.unused.concat(), &["seed.js", "`once`", "port 9229"]);
+}
+
+#[test]
+fn the_line_web_of_a_procfile_is_the_command_unless_it_needs_another_platform() {
+    let django = [MANAGE, ("mysite/settings.py", "STATIC_ROOT = 'x'")];
+    let (jar, go) = ([("pom.xml", "spring-boot")], [("go.mod", ""), ("main.go", "package main")]);
+    let cases: [(&[_], _, _); 10] = [
+        (
+            &django,
+            "daphne -p $PORT mysite.asgi:application",
+            "venv/bin/daphne -p ${port} mysite.asgi:application",
+        ),
+        (
+            &django,
+            "python manage.py migrate && ./manage.py collectstatic --no-input; gunicorn a.wsgi",
+            "venv/bin/gunicorn a.wsgi",
+        ),
+        (
+            &django,
+            "./warm && gunicorn -w $N a.wsgi",
+            "sh -c PATH=$PWD/venv/bin:$PATH; ./warm && exec gunicorn -w $N a.wsgi",
+        ),
+        (&django, "bin/start-nginx gunicorn a.wsgi", "--workers 3 mysite.wsgi"),
+        (&django, "python manage.py runserver", "--workers 3 mysite.wsgi"),
+        (
+            &[("requirements.txt", "aiohttp"), ("package.json", "{}")],
+            "python -m shop --port ${PORT:-80}",
+            "venv/bin/python -m shop --port ${port}",
+        ),
+        (
+            &[("package.json", r#"{"scripts": {"build": "vite build"}}"#)],
+            "node serve.js",
+            "node serve.js",
+        ),
+        (&[NODE], "npm start", "node server.js"),
+        (&jar, "java -Xmx1g -jar target/shop-1.0.jar --a", "java -Xmx1g -jar app.jar --a"),
+        (&go, "bin/shop serve --port $PORT", "./server serve --port ${port}"),
+    ];
+    for (files, line, wanted) in cases {
+        let procfile = format!("web: {line}");
+        let (proposal, file) = proposed(&[files, &[("Procfile", procfile.as_str())]].concat());
+        let run = file.spec.unwrap().run;
+        assert!(run.command.join(" ").ends_with(wanted), "{}", proposal.text());
+        assert_eq!(
+            proposal.unused.concat().contains("of Procfile"),
+            wanted.contains("--workers 3"),
+            "{line}"
+        );
+        assert!(run.env.contains_key("PORT") || wanted.contains("--workers 3"));
+    }
+}
+
+#[test]
+fn app_json_gives_settings_and_secrets_and_the_rest_is_named() {
+    let declared = r#"{"name": "Shop", "addons": ["heroku-postgresql:mini"], "scripts": {"postdeploy": "./seed"}, "cron": [{"command": "x"}],
+        "env": {"SECRET_KEY": {"generator": "secret"}, "API_TOKEN": {"value": "abc"}, "HOST": {"value": "your-site"},
+                "DJANGO_SETTINGS_MODULE": {"value": "mysite.live"}, "GREETING": "${hi}"}}"#;
+    let (proposal, file) =
+        proposed(&[MANAGE, ("mysite/live.py", "STATIC_ROOT = 'x'"), ("app.json", declared)]);
+    assert_has(
+        &proposal.text(),
+        &["DJANGO_SETTINGS_MODULE = \"mysite.live\"", "--settings mysite.live"],
+    );
+    assert_eq!(file.spec.unwrap().run.env["GREETING"], "$${hi}");
+    assert_eq!(Vec::from_iter(&proposal.variables), ["API_TOKEN", "DATABASE_URL", "HOST"]);
+    assert_has(&setup(&proposal).commands.concat(), &["| baton env set SECRET_KEY"]);
+    assert_has(&proposal.unused.concat(), &["heroku-postgresql", "./seed", "cron"]);
+    assert!(proposed(&[NODE, ("app.json", r#"{"expo": {}}"#)]).0.unused.is_empty());
+}
+
+#[test]
+fn a_worker_of_compose_keeps_its_volumes_and_variables_and_a_command_its_port() {
+    let compose = "services:\n  web: { build: ., command: 'node server.js --port ${PORT}', environment: [ROLE=web] }\n  \
+        worker: { build: ., command: [node, jobs.js, '${QUEUE}'], volumes: ['spool:/spool'], environment: [ROLE=jobs, MAIL_PASSWORD=x], mem_limit: 1g }";
+    let (proposal, file) = proposed(&[("Dockerfile", DOCKERFILE), ("compose.yml", compose)]);
+    let spec = baton_protocol::baton_toml::service::fill(
+        &file.spec.unwrap(),
+        &[("port".into(), "1".into())].into(),
+    )
+    .unwrap();
+    assert_eq!(spec.run.command, ["sh", "-c", "node server.js --port ${PORT}"]);
+    let worker = spec.workers.values().next().unwrap();
+    assert_eq!(worker.command[2], r#"exec "node" "jobs.js" "${QUEUE}""#);
+    assert_eq!((spec.run.env["PORT"].as_str(), worker.env["ROLE"].as_str()), ("3000", "jobs"));
+    assert_eq!(Vec::from_iter(&proposal.variables), ["MAIL_PASSWORD", "QUEUE", "ROLE"]);
+    assert_has(
+        &(setup(&proposal).commands.concat() + &proposal.unused.concat()),
+        &["--persist /spool ", "mem_limit"],
+    );
+}
+
+#[test]
+fn a_dockerfile_keeps_the_warnings_about_the_application() {
+    let (proposal, _) = proposed(&[
+        MANAGE,
+        ("mysite/settings.py", "DEBUG = True\nSTATIC_ROOT = 'x'"),
+        ("Dockerfile", DOCKERFILE),
+    ]);
+    let warnings = proposal.warnings().concat();
+    assert!(warnings.contains("DEBUG = True") && !warnings.contains("WhiteNoise"), "{warnings}");
+}
+
+#[test]
+fn a_plain_release_keeps_the_directories_that_its_volumes_or_git_show_to_hold_data() {
+    let sqlite =
+        ("package.json", r#"{"main": "a.js", "dependencies": {"express": "5", "sqlite3": "5"}}"#);
+    let image =
+        ("Dockerfile", "FROM php\nCOPY . /var/www/app\nVOLUME /var/www/app/files /etc/ssl\nCMD a");
+    let flask = ("app.py", "app = Flask(__name__)");
+    let cases: [(&[_], _); 5] = [
+        (&[sqlite, (".gitignore", "node_modules\nvar")], Some("var")),
+        (&[("index.php", ""), ("data/users/.gitignore", "*\n!.gitignore")], Some("data")),
+        (&[("index.php", ""), ("files/.keep", ""), image], Some("files")),
+        (&[flask, (".gitignore", "var/\ninstance/\nmedia")], None),
+        (&[("index.html", ""), ("data/a.txt", ""), (".gitignore", "data")], None),
+    ];
+    for (files, kept) in cases {
+        let (_root, directory) = project(files);
+        let create = setup(&propose(&directory, None, Wanted::Plain).unwrap()).commands.remove(0);
+        let paths = create.split_once("--persist ").and_then(|(_, rest)| rest.split(' ').next());
+        assert_eq!(paths, kept, "{files:?}");
+    }
 }

@@ -153,3 +153,47 @@ fn a_lock_file_is_installed_by_its_own_tool() {
         assert!(text.contains(command) && !text.contains(" -r "), "{text}");
     }
 }
+
+#[test]
+fn a_file_of_versions_means_the_same_however_it_is_saved() {
+    let utf16 = |text: &str| {
+        Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes))
+    };
+    let cases: [(_, Vec<u8>, _, _); 8] = [
+        (".nvmrc", "lts/iron # pinned\n".into(), "20", ""),
+        (".nvmrc", utf16("v22.1.0\r\n"), "22", ""),
+        (".nvmrc", "system".into(), "24", "system in .nvmrc"),
+        (".tool-versions", "nodejs lts\npython 3.12.1".into(), "24", ""),
+        (".tool-versions", "python 3.12.1\rnodejs 18.20.1 16\r".into(), "18", ""),
+        ("mise.toml", "[tools]\nnode = 'lts'\npnpm = '10'".into(), "24", ""),
+        ("mise.toml", "[env]\nnode = '8'\n[tools]\nnode = { version = '20' }".into(), "20", ""),
+        (".node-version", "16".into(), "16", ">=18 in package.json"),
+    ];
+    for (name, bytes, version, unused) in cases {
+        let engines = if name == ".node-version" { r#""engines": {"node": ">=18"},"# } else { "" };
+        let (_root, directory) =
+            project(&[("package.json", &format!("{{{engines} {NODE}}}")), ("server.js", "PORT")]);
+        std::fs::write(directory.join(name), bytes).unwrap();
+        let proposal = propose(&directory, None, Wanted::Best).unwrap();
+        assert!(
+            proposal.text().contains(&format!("node = \"{version}\"")),
+            "{name}: {}",
+            proposal.text()
+        );
+        let named = proposal.unused.concat();
+        assert!(named.starts_with(unused) && named.is_empty() == unused.is_empty(), "{named}");
+    }
+}
+
+#[test]
+fn the_version_and_the_extensions_of_php_come_from_composer() {
+    let of = |php: &str| {
+        let file = format!(
+            r#"{{"require": {{"php": "{php}", "ext-json": "*", "ext-dom": "*", "ext-bcmath": "*"}}}}"#
+        );
+        proposed(&[("index.php", ""), ("composer.json", &file)]).0
+    };
+    assert!(of(">=8.4").text().contains(r#"packages = ["php-bcmath", "php-xml"]"#));
+    assert!(of(">=8.4").warnings().concat().contains("needs PHP >=8.4, and Debian 12 has 8.2. "));
+    assert!(["^7.4|^8.0", "~8.1", ">=8.1 <9"].iter().all(|range| of(range).warnings().is_empty()));
+}

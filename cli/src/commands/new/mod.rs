@@ -1,0 +1,93 @@
+//! `baton new`: writes the `baton.toml` of a project.
+
+mod surroundings;
+
+use std::path::PathBuf;
+
+use baton_api::exit::{Exit, Outcome};
+use baton_protocol::id::ServiceName;
+use baton_source::project::setup::DOMAIN;
+use baton_source::project::{self, Wanted};
+
+use crate::options::shared::Shared;
+use crate::terminal::output::done;
+use surroundings::Surroundings;
+
+/// Look at a project, and write its baton.toml.
+///
+/// Prefers what the project declares: a Dockerfile for production, Compose, a Procfile, app.json, fly.toml and Kamal's deploy.yml. Without a
+/// Dockerfile, knows Django, Flask, FastAPI; Rails, Rack; WordPress, Laravel, Symfony, other PHP; Next.js, Nuxt, NestJS, Angular, Astro, SvelteKit,
+/// React Router, other Node.js; Gatsby, Eleventy, Docusaurus, VitePress, Hexo, Hugo, Zola, Jekyll, MkDocs, other static sites; Spring
+/// Boot, other Java, Go, Rust and gRPC. Prints what it has found, the worst first, and the commands up to the first deployment. For these,
+/// it asks the mesh for its servers, and for a free name and port. Changes no server, and never a baton.toml that exists.
+///
+/// Example:  baton new ./shop
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Directory of the project.
+    #[arg(default_value = ".")]
+    directory: PathBuf,
+    /// Name of the service [default: the name of the directory].
+    #[arg(long)]
+    service: Option<ServiceName>,
+    /// Dockerfile to build, by its path in the project, or none for a plain process [default: the one for production, if there is any].
+    #[arg(long, value_name = "PATH")]
+    dockerfile: Option<String>,
+    /// Framework of the project, such as django or next.js [default: the one that its files show].
+    #[arg(long, value_name = "NAME")]
+    framework: Option<String>,
+    /// Print the file, and write nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub async fn run(
+    shared: &Shared,
+    Arguments { directory, service, dockerfile, framework, dry_run }: Arguments,
+) -> Outcome {
+    let wanted = match dockerfile.as_deref().map(str::trim) {
+        None => Wanted::Best,
+        Some(word) if word.eq_ignore_ascii_case("none") => Wanted::Plain,
+        Some(path) => Wanted::Named(path),
+    };
+    let mut proposal = project::propose(&directory, framework.as_deref(), wanted)?;
+    let around = Surroundings::of(shared, &directory).await;
+    proposal.service =
+        service.map_or_else(|| around.service(&proposal.service), |it| it.to_string());
+    let path = (!dry_run).then(|| project::write(&directory, &proposal)).transpose()?;
+    let (found, text, setup) =
+        (proposal.found(), proposal.text(), proposal.setup(&directory, &around.mesh));
+    let findings = proposal.findings(&setup);
+
+    let mut lines = vec![match &path {
+        Some(path) => format!("found {found}; wrote {}", path.display()),
+        None => format!("found {found}"),
+    }];
+    lines.extend(findings.iter().map(|finding| format!("  - {finding}")));
+    let indented = |text: &str| Vec::from_iter(text.lines().map(|line| format!("    {line}")));
+    lines.extend(around.remark.clone());
+    if setup.commands.is_empty() && !setup.has_group {
+        lines.push(
+            "In /etc/baton/node.toml of each server, followed by `baton config reload`:".to_owned(),
+        );
+        lines.extend(indented(&setup.node_toml));
+    }
+    lines.push(match setup.commands.iter().any(|command| command.ends_with(DOMAIN)) {
+        true => {
+            format!("Next, in the project's directory. Replace {DOMAIN}, or leave out that option:")
+        }
+        false => "Next, in the project's directory:".to_owned(),
+    });
+    let commands = around.connect.iter().chain(&setup.commands).chain([&setup.deploy]);
+    lines.extend(commands.flat_map(|command| indented(command)));
+    lines.extend(dry_run.then(|| format!("\n{text}")));
+
+    let json = serde_json::json!({
+        "found": found, "path": path, "text": text, "probe": proposal.probe(), "dockerfile": proposal.dockerfile(),
+        "findings": findings, "guesses": proposal.assumptions(), "unknown": proposal.unknown(), "warnings": proposal.warnings(),
+        "unused": proposal.unused, "variables": proposal.variables,
+        "node_toml": setup.node_toml, "connect": around.connect, "commands": setup.commands, "deploy": setup.deploy,
+    });
+    done(shared.output, json, &lines.join("\n"));
+    Ok(Exit::Done)
+}

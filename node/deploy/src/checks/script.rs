@@ -1,0 +1,193 @@
+//! Scripts that the commands of a release give to an interpreter, as in `node dist/server.js`.
+
+use std::path::{Component, Path, PathBuf};
+
+use baton_api::text::named;
+use baton_files::exclusions::Exclusions;
+use baton_protocol::baton_toml::runtime::DIRECTORY as RUNTIME;
+use baton_protocol::baton_toml::service::ServiceSpec;
+use baton_source::contents::Contents;
+
+/// Interpreters, each with the endings of its scripts.
+const INTERPRETERS: [(&str, &[&str]); 7] = [
+    ("node", &["js", "mjs", "cjs", "ts", "mts"]),
+    ("python", &["py", "pyz"]),
+    ("ruby", &["rb"]),
+    ("php", &["php", "phar"]),
+    ("java", &["jar", "war"]),
+    ("sh", &["sh"]),
+    ("bash", &["sh"]),
+];
+
+/// Directories with the files of others, which are never suggested.
+const FOREIGN: [&str; 4] = ["node_modules", "site-packages", "vendor", RUNTIME];
+
+/// Script of a command.
+struct Script<'a> {
+    /// Directory in which the command runs.
+    directory: &'a Path,
+    word: &'a str,
+    is_for_node: bool,
+}
+
+impl<'a> Script<'a> {
+    /// Returns the script of a command, if its words leave no doubt about it.
+    fn of(command: &'a [String]) -> Option<Self> {
+        let (directory, command) = match command {
+            [env, option, directory, rest @ ..] if env == "env" && option == "-C" => {
+                (directory.as_str(), rest)
+            }
+            command => ("", command),
+        };
+        let (program, arguments) = command.split_first()?;
+        let name =
+            program.rsplit('/').next()?.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
+        let (_, endings) = INTERPRETERS.iter().find(|(interpreter, _)| *interpreter == name)?;
+        let place = arguments.iter().position(|word| !word.starts_with('-'))?;
+        let (options, word) = (arguments.get(..place)?, arguments.get(place)?);
+        // The word may be the value of an option, such as a module of `-m` or `--require`.
+        let is_script = match options.last() {
+            None => name != "java",
+            Some(option) if option == "-jar" => true,
+            Some(option) => {
+                let has_value = option.contains('=')
+                    || option.starts_with("--no-")
+                    || option.starts_with("--enable-")
+                    || option == "-u";
+                has_value
+                    && Path::new(word)
+                        .extension()
+                        .is_some_and(|it| endings.iter().any(|ending| it == *ending))
+            }
+        };
+        let script = Self { directory: Path::new(directory), word, is_for_node: name == "node" };
+        let is_inside = script
+            .directory
+            .join(word)
+            .components()
+            .all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+        (is_script && is_inside && !word.contains('$') && word != "inspect").then_some(script)
+    }
+
+    /// Returns the paths in the release at which the interpreter looks.
+    fn places(&self) -> Vec<PathBuf> {
+        let endings: &[_] = if self.is_for_node { &["", ".js", ".json", ".node"] } else { &[""] };
+        let place = |ending| {
+            let path = self.directory.join(format!("{}{ending}", self.word));
+            path.components().filter(|part| *part != Component::CurDir).collect()
+        };
+        endings.iter().map(place).collect()
+    }
+}
+
+/// Refuses a release whose service, worker or task would start a script that is neither among its `files` nor on the server.
+pub(super) fn check(
+    spec: &ServiceSpec,
+    files: &Path,
+    is_of_server: impl Fn(&Path) -> bool,
+) -> Result<(), String> {
+    let exclusions = Exclusions::of(files).unwrap_or_default();
+    let workers =
+        spec.workers.iter().map(|(name, run)| (format!("the worker {name}"), &run.command));
+    let tasks =
+        spec.tasks.iter().map(|task| (format!("the task {}", task.title.name), &task.command));
+    for (owner, command) in
+        [("the service".to_owned(), &spec.run.command)].into_iter().chain(workers).chain(tasks)
+    {
+        let Some(script) = Script::of(command) else { continue };
+        let places = script.places();
+        let present = places.iter().find(|place| files.join(place).exists());
+        let remedy = match present {
+            _ if places.iter().any(|place| is_of_server(place)) => continue,
+            Some(place) if !place.as_os_str().is_empty() && exclusions.covers_file(place) => {
+                "exclude in baton.toml leaves that out of the release".to_owned()
+            }
+            Some(_) => continue,
+            None => match namesakes(files, &places).as_slice() {
+                [] => {
+                    "the release has no such file. Correct the command or the build in baton.toml"
+                        .to_owned()
+                }
+                others => format!(
+                    "the release has no such file. It has {}. If that is meant, write its path into the command in baton.toml",
+                    named(others)
+                ),
+            },
+        };
+        return Err(format!(
+            "nothing was deployed, because {owner} starts {}, and {remedy}",
+            script.word
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the files of a release that have the name of one of these paths, the most similar first.
+fn namesakes(files: &Path, places: &[PathBuf]) -> Vec<PathBuf> {
+    let mut found = Contents::of(files).files;
+    found.retain(|file| {
+        places.iter().any(|place| place.file_name() == file.file_name())
+            && !file.iter().any(|part| FOREIGN.iter().any(|foreign| part == *foreign))
+    });
+    found.sort_by_key(|file| {
+        (!places.iter().any(|place| file.ends_with(place)), file.iter().count(), file.clone())
+    });
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use baton_protocol::baton_toml::service::parse;
+
+    use super::*;
+
+    fn checked(command: &str) -> Result<(), String> {
+        let files = tempfile::tempdir().unwrap();
+        let text = format!(
+            "exclude = ['/tools']\nrun.command = {:?}\nready.tcp = 80",
+            Vec::from_iter(command.split(' '))
+        );
+        std::fs::write(files.path().join("baton.toml"), &text).unwrap();
+        for path in
+            ["build/bin/server.js", "node_modules/a/server.js", "dist/src/main.js", "tools/run.py"]
+        {
+            std::fs::create_dir_all(files.path().join(path).parent().unwrap()).unwrap();
+            std::fs::write(files.path().join(path), "").unwrap();
+        }
+        check(&parse(&text).unwrap().spec.unwrap(), files.path(), |path| path.starts_with("kept"))
+    }
+
+    #[test]
+    fn a_missing_script_is_refused_with_the_file_of_that_name() {
+        for (command, said) in [
+            ("node bin/server.js", "It has build/bin/server.js. "),
+            ("node --enable-source-maps ./bin/server.js", "It has build/bin/server.js. "),
+            ("node dist/main", "It has dist/src/main.js. "),
+            ("env -C dist node main.js", "It has dist/src/main.js. "),
+            ("java -Xmx1g -jar app.jar", "no such file. Correct"),
+            ("venv/bin/python3.12 tools/run.py", "exclude"),
+        ] {
+            let refusal = checked(command).unwrap_err();
+            assert!(refusal.contains(said), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn a_command_that_may_work_is_not_refused() {
+        for command in [
+            "node dist/src/main",
+            "node .",
+            "node build/bin",
+            "node --require hooks.js build/bin/server.js",
+            "env -C build node bin/server.js",
+            "python3 -m shop.py",
+            "sh -c run.sh",
+            "java com.shop.Main",
+            "node /opt/server.js",
+            "node ${entry}",
+            "php kept/start.php",
+        ] {
+            assert_eq!(checked(command), Ok(()), "{command}");
+        }
+    }
+}

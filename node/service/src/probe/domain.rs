@@ -1,0 +1,101 @@
+//! Probe under the group's domain, for a service that accepts only its public name, or only HTTPS.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use baton_host::user::ProcessUser;
+use baton_protocol::agent::service::ProbeFailure;
+use baton_protocol::baton_toml::service::{Probe, Readiness};
+
+use super::probe;
+use crate::secrets::Secrets;
+
+/// Probes of one instance. Clones share what they have learned.
+#[derive(Clone, Default)]
+pub(crate) struct Prober {
+    /// Whether the service has rejected its own address, and not the domain. Django logs, and may mail, each request for another name.
+    needs_domain: Arc<AtomicBool>,
+}
+
+impl Prober {
+    /// Like [`probe`]. If the service rejects a probe without `host`, asks as the site of the `domain` does for its users.
+    pub(crate) async fn ask(
+        &self,
+        ready: &Readiness,
+        domain: Option<String>,
+        (tree, user, secrets): (&Path, Option<ProcessUser>, &Secrets),
+    ) -> Result<(), ProbeFailure> {
+        let Some((public, domain)) =
+            domain.and_then(|domain| Some((under_domain(ready, &domain)?, domain)))
+        else {
+            return probe(ready, tree, user, secrets).await;
+        };
+        if !self.needs_domain.load(Ordering::Relaxed) {
+            let answer = probe(ready, tree, user.clone(), secrets).await;
+            if !matches!(answer, Err(ProbeFailure::Rejected(_))) {
+                return answer;
+            }
+        }
+        let answer = probe(&public, tree, user, secrets).await;
+        let is_rejected = matches!(answer, Err(ProbeFailure::Rejected(_)));
+        self.needs_domain.store(!is_rejected, Ordering::Relaxed);
+        answer.map_err(|failure| match failure {
+            ProbeFailure::Rejected(text) => {
+                ProbeFailure::Rejected(format!("{text} (also under the name {domain})"))
+            }
+            other => other,
+        })
+    }
+}
+
+fn under_domain(ready: &Readiness, domain: &str) -> Option<Readiness> {
+    if !matches!(ready.probe, Probe::Http(_)) || ready.question.headers.contains_key("host") {
+        return None;
+    }
+    let mut public = ready.clone();
+    public.question.headers.insert("host".to_owned(), domain.to_owned());
+    public.question.headers.entry("x-forwarded-proto".to_owned()).or_insert("https".to_owned());
+    Some(public)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_service_that_accepts_only_its_domain_gets_one_request_for_another_name() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let ready = Readiness {
+            timeout: std::time::Duration::from_secs(30),
+            ..Readiness::by(Probe::Http(format!("http://{}/", listener.local_addr().unwrap())))
+        };
+        let rejected = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&rejected);
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut request = [0; 1024];
+                let length = stream.read(&mut request).await.unwrap();
+                let request = String::from_utf8_lossy(&request[..length]);
+                let is_public = request.contains("shop.example") && request.contains("https");
+                count.fetch_add(usize::from(!is_public), Ordering::Relaxed);
+                let status = if is_public { 200 } else { 400 };
+                let answer = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n");
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            }
+        });
+        let (prober, secrets) = (Prober::default(), Secrets::default());
+        let ask = |domain: &str| {
+            prober.ask(&ready, Some(domain.to_owned()), (Path::new("/"), None, &secrets))
+        };
+        assert_eq!((ask("shop.example").await, ask("shop.example").await), (Ok(()), Ok(())));
+        assert_eq!(rejected.load(Ordering::Relaxed), 1);
+        let failure = ask("blog.example").await.unwrap_err().to_string();
+        assert_eq!(failure, "status 400 (also under the name blog.example)");
+    }
+}

@@ -1,0 +1,81 @@
+//! Packages that a project needs in production, by its manifests.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::files::Project;
+
+/// Manifests in JSON or TOML, each with a table whose keys are packages.
+const TABLES: [(&str, &str); 6] = [
+    ("package.json", "/dependencies"),
+    ("package.json", "/optionalDependencies"),
+    ("composer.json", "/require"),
+    ("pyproject.toml", "/tool/poetry/dependencies"),
+    ("Pipfile", "/packages"),
+    ("Cargo.toml", "/dependencies"),
+];
+
+/// Manifests that are programs or XML. Each of their words may be a package.
+const OTHERS: &str = "go.mod Gemfile mix.exs pom.xml build.gradle build.gradle.kts *.csproj */*.csproj src/*/*.csproj";
+
+/// Parts of the names of drivers for databases that run as servers.
+const SERVER_DRIVERS: [&str; 9] =
+    ["pg", "pgx", "pq", "postgres", "postgresql", "psycopg", "psycopg2", "mysql", "mysql2"];
+
+/// Names of a project's packages, in small letters.
+pub(super) struct Dependencies(BTreeSet<String>);
+
+impl Dependencies {
+    pub(super) fn of(project: &Project) -> Self {
+        let mut names = BTreeSet::new();
+        for (file, key) in TABLES {
+            let file = project.values(file);
+            for (name, options) in
+                file.pointer(key).and_then(Value::as_object).into_iter().flatten()
+            {
+                let features = texts(options.get("features"));
+                names.extend(features.map(|feature| format!("{name}/{feature}")));
+                names.insert(name.clone());
+            }
+        }
+        let read = |files| project.find(files).into_iter().filter_map(|it| project.read(&it).ok());
+        let lists = String::from_iter(read("requirements*.txt requirements/*.txt"));
+        let pyproject = project.values("pyproject.toml");
+        for line in lists.lines().chain(texts(pyproject.pointer("/project/dependencies"))) {
+            let is_end = |c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c);
+            names.extend(line.trim().split(is_end).next().map(str::to_owned));
+        }
+        let others = String::from_iter(read(OTHERS));
+        for line in others.lines().filter(|line| !line.ends_with("// indirect")) {
+            let is_gap = |c: char| !c.is_ascii_alphanumeric() && !"._-/".contains(c);
+            names.extend(line.split(is_gap).map(str::to_owned));
+        }
+        // Prisma brings the driver that its schema names.
+        let schema = String::from_iter(read("prisma/*.prisma prisma/schema/*.prisma"));
+        let pairs = schema.lines().filter_map(|line| line.split_once('='));
+        for (_, provider) in pairs.filter(|(key, _)| key.trim() == "provider") {
+            names.extend(provider.split('"').nth(1).map(|name| format!("prisma/{name}")));
+        }
+        Self(names.iter().map(|name| name.to_ascii_lowercase()).collect())
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains(name)
+    }
+
+    pub(super) fn sqlite_driver(&self) -> Option<&str> {
+        let drivers =
+            self.0.iter().filter(|name| name.contains("sqlite") || name.contains("libsql"));
+        drivers.map(String::as_str).find(|name| !name.starts_with("@types/"))
+    }
+
+    /// Returns whether the project can use PostgreSQL or MySQL.
+    pub(super) fn has_server_driver(&self) -> bool {
+        self.0.iter().any(|name| super::declared::has_word(name, &SERVER_DRIVERS))
+    }
+}
+
+fn texts(list: Option<&Value>) -> impl Iterator<Item = &str> {
+    list.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
+}

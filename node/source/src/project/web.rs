@@ -1,0 +1,145 @@
+//! The line `web` of a Procfile as the command of a plain process.
+
+use regex_lite::Regex;
+
+use super::declared::{Declared, words};
+use super::files::Project;
+use super::image::is_development_server;
+use super::knowledge::Kind;
+use super::proposal::Proposal;
+
+/// Word that stands for the port until the command is quoted.
+const PORT: &str = "@PORT@";
+
+/// Programs that only start the script or the module after them.
+const INTERPRETERS: [&str; 7] = ["python", "python3", "-m", "php", "bundle", "exec", "npx"];
+
+/// Line `web`, as a shell would get it.
+pub(super) struct Web(String);
+
+impl Web {
+    pub(super) fn of(declared: &[Declared]) -> Option<Self> {
+        match declared.iter().find(|it| it.is_for_process && it.web.is_some())?.web.as_deref()? {
+            [shell, option, line] if shell == "sh" && option == "-c" => Some(Self(line.clone())),
+            words => shlex::try_join(words.iter().map(String::as_str)).ok().map(Self),
+        }
+    }
+
+    /// Returns why the line cannot run on a server, if it cannot.
+    pub(super) fn obstacle(&self, project: &Project) -> Option<&'static str> {
+        // Buildpacks put their programs into `bin`.
+        let is_foreign = |word: &str| {
+            let name = word.rsplit('/').next().unwrap_or_default();
+            let is_missing = word.starts_with("bin/") && project.find(word).is_empty();
+            name.starts_with("heroku-")
+                || word.starts_with("/app/")
+                || (is_missing && (name == "boot" || name.starts_with("start-")))
+        };
+        if self.0.split_whitespace().any(is_foreign) {
+            return Some("which needs a program of another platform");
+        }
+        is_development_server(&self.0).then_some("which starts a server for development")
+    }
+
+    /// Returns whether the line only runs the script `start`, which the entries for Node.js have read.
+    pub(super) fn is_start_script(&self) -> bool {
+        matches!(
+            Vec::from_iter(self.0.split_whitespace())[..],
+            ["npm" | "yarn" | "pnpm", "start"] | ["npm" | "yarn" | "pnpm", "run", "start"]
+        )
+    }
+}
+
+/// Returns a step without its interpreter and its options, such as `manage.py migrate`.
+fn gist(step: &str) -> String {
+    let words = step.split_whitespace().map(|word| word.trim_start_matches("./"));
+    let words = words.skip_while(|word| INTERPRETERS.contains(word));
+    Vec::from_iter(words.take_while(|word| !word.starts_with('-'))).join(" ")
+}
+
+impl Proposal {
+    /// Makes the line the command of the service.
+    ///
+    /// # Errors
+    /// The command of the framework stays, for the returned reason.
+    pub(super) fn take_web(&mut self, project: &Project, web: &Web) -> Result<(), &'static str> {
+        web.obstacle(project).map_or(Ok(()), Err)?;
+        if self.all.kind == Some(Kind::Files) {
+            return Err("because nginx serves these files");
+        }
+        if web.is_start_script() && self.all.run.is_some() {
+            return Ok(());
+        }
+        let steps = self.without_prepared_steps(&web.0);
+        let line = match &self.all.output {
+            None => steps.join(" && "),
+            Some(_) => self
+                .in_output(&steps)
+                .ok_or("because the release has only the output of the build")?,
+        };
+        let port =
+            Regex::new(r"\$\{PORT(?::?-\d+)?\}|\$PORT\b").map_err(|_| "which cannot be read")?;
+        let command = match words(&port.replace_all(&line, PORT).into_owned().into()) {
+            Some(command) if command.get(1).is_none_or(|option| option != "-c") => command,
+            _ => vec!["sh".to_owned(), "-c".to_owned(), with_exec(&line)],
+        };
+        let run = self.in_release(&command).ok_or("which cannot be read")?;
+        self.all.run = Some(run.replace(PORT, "${port}"));
+        self.all.env.insert("PORT".to_owned(), "${port}".to_owned());
+        self.all.doubts_of_command.clear();
+        self.parts.push("its command (Procfile)".to_owned());
+        Ok(())
+    }
+
+    /// Splits a line at `&&`, and drops the first steps that the build or a task takes. A release is read-only, and each server would
+    /// migrate at each start.
+    fn without_prepared_steps<'a>(&self, line: &'a str) -> Vec<&'a str> {
+        if line.contains(['\'', '"', '(', '|', '`']) && line.contains(['&', ';']) {
+            return vec![line];
+        }
+        let mut steps =
+            Vec::from_iter(line.split("&&").flat_map(|it| it.split(';')).map(str::trim));
+        steps.retain(|step| !step.is_empty());
+        let last = steps.pop();
+        steps.retain(|step| {
+            let (gist, mut prepared) =
+                (gist(step), self.all.build.iter().chain(self.all.tasks.values()));
+            !gist.contains(' ') || !prepared.any(|command| command.contains(&gist))
+        });
+        steps.into_iter().chain(last).collect()
+    }
+
+    /// Returns the line for a release that has only one program, or one JAR, under baton's name for it.
+    fn in_output(&self, steps: &[&str]) -> Option<String> {
+        let ([step], Some(own)) = (steps, &self.all.run) else { return None };
+        let mut words = Vec::from_iter(step.split(' '));
+        if own == "./server" {
+            let program = words
+                .first_mut()
+                .filter(|word| !word.contains(['=', '.']) || word.contains('/'))?;
+            *program = own;
+        } else {
+            let option = words
+                .iter()
+                .position(|word| *word == "-jar")
+                .filter(|_| own.ends_with(" app.jar"))?;
+            *words.iter_mut().skip(option).find(|word| word.ends_with(".jar"))? = "app.jar";
+        }
+        Some(words.join(" "))
+    }
+}
+
+/// Lets the last command of a line take the place of the shell, so that it gets the stop signal.
+fn with_exec(line: &str) -> String {
+    let (first, last) =
+        line.rsplit_once(" && ").map_or((None, line), |(first, last)| (Some(first), last));
+    let program = last.split_whitespace().next().unwrap_or_default();
+    if last.contains(['&', '|', ';'])
+        || program == "exec"
+        || first.is_some_and(|it| it.contains(['\'', '"', '(']))
+    {
+        return line.to_owned();
+    }
+    let exec = if program.contains('=') { "exec env" } else { "exec" };
+    format!("{}{exec} {last}", first.map(|first| format!("{first} && ")).unwrap_or_default())
+}
