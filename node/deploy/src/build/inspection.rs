@@ -26,6 +26,8 @@ pub(super) async fn run(shell: &Shell<'_>, spec: &ServiceSpec) {
         Ok(faults) => {
             faults.iter().for_each(|fault| shell.caller.console.warn(&format!("warning: {fault}")))
         }
+        // Other frameworks have a `manage.py`, too.
+        Err(failed) if failed.message.contains("No module named 'django'") => {}
         Err(failed) => shell
             .caller
             .tell(|| format!("the settings of Django are not checked: {}", failed.message)),

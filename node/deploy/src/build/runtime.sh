@@ -30,7 +30,7 @@ else
   if [ -n "$shipped" ]; then create "$runtime" $shipped; else mkdir "$runtime"; fi
   [ -z "$of_npm" ] || npm install --global --prefix "$runtime" --no-audit --no-fund --loglevel=error $of_npm
   # On other servers, the files have other times, by which Python would take its bytecode for old. Some files are no valid Python.
-  [ ! -x "$runtime/bin/python3" ] || python3 -m compileall -qq -f -j 0 --invalidation-mode unchecked-hash "$runtime/lib" || :
+  [ ! -x "$runtime/bin/python3" ] || PYTHONWARNINGS=ignore python3 -m compileall -qq -f -j 0 --invalidation-mode unchecked-hash "$runtime/lib" || :
   rm -rf "$runtime/share/doc" "$runtime/share/man" "$runtime/man"
   # This program would hide that of the system, and look for its configuration at the place of this build. The library stays.
   rm -f "$runtime/bin/openssl"
@@ -59,7 +59,13 @@ for pair in $named; do
 done
 
 [ ! -d "$runtime/lib/jvm" ] || export JAVA_HOME="$runtime/lib/jvm"
-[ ! -d "$runtime/include/node" ] || export npm_config_nodedir="$runtime"
+if [ -d "$runtime/include/node" ]; then
+  export npm_config_nodedir="$runtime"
+  # Native modules expect these headers among those of Node.js. This build of it has its libraries as packages of their own.
+  for header in uv.h uv openssl zlib.h zconf.h; do
+    [ -e "$runtime/include/node/$header" ] || [ ! -e "$runtime/include/$header" ] || ln -s "../$header" "$runtime/include/node/$header"
+  done
+fi
 # Go's own builds use a compiler for C wherever there is one.
 [ ! -x "$kept/tools/bin/go" ] || [ ! -x /usr/bin/cc ] || export CGO_ENABLED="${CGO_ENABLED-1}" CC="${CC-cc}" CXX="${CXX-c++}"
 [ ! -f /etc/ssl/certs/ca-certificates.crt ] || export SSL_CERT_FILE="${SSL_CERT_FILE-/etc/ssl/certs/ca-certificates.crt}"

@@ -24,6 +24,9 @@ use baton_host::user::ProcessUser;
 /// Bytes of a page in which its text is looked for. Error pages often begin with a long style sheet.
 const BODY_BYTES_MAX: usize = 32 * 1024;
 
+/// Parts of the path of a page for logging in.
+const LOGINS: [&str; 5] = ["login", "log_in", "signin", "sign_in", "sign-in"];
+
 pub(super) async fn ask(
     address: &str,
     question: &HttpQuestion,
@@ -31,9 +34,24 @@ pub(super) async fn ask(
     secrets: &Secrets,
 ) -> Result<(), ProbeFailure> {
     let (response, _connection) = send(address, question, user).await?;
+    if question.statuses.is_empty() && leads_to_login(address, &response) {
+        return Ok(());
+    }
     let is_rejection = matches!(response.status().as_u16(), 300..=400 | 403 | 421);
     let failure = if is_rejection { ProbeFailure::Rejected } else { ProbeFailure::Other };
     judge(response, question, secrets).await.map_err(failure)
+}
+
+/// Returns whether the front page redirects to a login, as it does in a healthy application that is not public.
+/// A health check behind a login has not run, and any other redirect may lead to an installer.
+fn leads_to_login(address: &str, response: &Response<Incoming>) -> bool {
+    let location = response.headers().get("location").and_then(|it| it.to_str().ok());
+    let path = location.and_then(|it| it.split(['?', '#']).next()).unwrap_or_default();
+    let page = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    let page = page.to_ascii_lowercase();
+    response.status().is_redirection()
+        && address.parse::<Uri>().is_ok_and(|it| it.path() == "/" && it.query().is_none())
+        && LOGINS.contains(&page.strip_suffix(".php").unwrap_or(&page))
 }
 
 /// Answer whose body arrives as long as the task beside it runs.

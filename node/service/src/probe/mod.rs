@@ -150,6 +150,26 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_front_page_may_redirect_to_a_login_and_not_to_an_installer() {
+        for (path, location, is_good) in [
+            ("/", "/accounts/login/?next=/", true),
+            ("/", "login.php", true),
+            ("/", "/install.php?then=/login", false),
+            ("/health", "/login", false),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = format!("http://{}{path}", listener.local_addr().unwrap());
+            tokio::spawn(async move {
+                let mut stream = listener.accept().await.unwrap().0;
+                assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
+                let answer = format!("HTTP/1.1 302 Found\r\nlocation: {location}\r\n\r\n");
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            });
+            assert_eq!(asked(Probe::Http(address)).await.is_ok(), is_good, "{path} to {location}");
+        }
+    }
+
+    #[tokio::test]
     async fn a_unix_socket_is_asked_with_the_headers_if_its_listener_is_the_service() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("web.sock");

@@ -1,4 +1,4 @@
-//! Directories in which a plain process or PHP keeps data, by what the project declares for containers and for git.
+//! Directories in which an application keeps data, by what the project declares for containers and for git.
 
 use std::path::Path;
 
@@ -15,17 +15,50 @@ const NAMES: [&str; 9] =
 /// Files that make a directory a part of the program.
 const CODE: &str = "*.py *.js *.ts *.rb *.php *.go *.sql *.json";
 
+/// Directories that a build fills. A volume would hide those of the next release.
+const BUILT: [&str; 6] = ["node_modules", "static", "staticfiles", "assets", "bundle", "dist"];
+
+pub(super) fn is_built(path: &str) -> bool {
+    BUILT.iter().any(|it| Path::new(path).ends_with(it))
+}
+
+/// Returns whether the name of a directory says that it has data.
+pub(super) fn is_for_data(path: &str) -> bool {
+    path.rsplit('/').next().is_some_and(|name| NAMES.contains(&name))
+}
+
+fn has_code(project: &Project, directory: &str) -> bool {
+    let files = CODE.split(' ').flat_map(|name| project.find(&format!("{directory}/{name}")));
+    files.into_iter().any(|file| project.tracks(&file))
+}
+
+/// Returns whether a volume would hide the code of later releases.
+pub(super) fn hides_code(project: &Project, volume: &str, workdir: Option<&str>) -> bool {
+    is_built(volume)
+        || workdir.is_some_and(|top| top != "/" && Path::new(top).starts_with(volume))
+        || in_project(project, volume, workdir).is_some_and(|path| has_code(project, &path))
+}
+
+/// Names a volume for which [`hides_code`] holds.
+pub(super) fn hiding(volume: &str, file: &str) -> String {
+    format!(
+        "the volume {volume} of {file}, which would hide the files of later releases. If the service keeps data below it, add that directory to --persist"
+    )
+}
+
 /// Returns the place in the project of a path in its container, whose `WORKDIR` may be known.
 fn in_project(project: &Project, volume: &str, workdir: Option<&str>) -> Option<String> {
     let below = workdir.and_then(|top| Path::new(volume).strip_prefix(top).ok()?.to_str());
     let ends = volume.match_indices('/').filter_map(|(at, _)| volume.get(at + 1..));
     // A volume at the top, such as /data, is only where a variable of the image leads the application.
     let existing = ends.skip(1).find(|end| !end.is_empty() && project.0.join(end).is_dir());
+    // A directory for logs often has the name of the application, as its package has.
+    let existing = existing.filter(|_| !volume.starts_with("/var/log/"));
     joined("", below.or(existing)?).filter(|path| !path.is_empty())
 }
 
 /// Returns the directories that a line of a `.gitignore` shows to hold data.
-fn ignored(project: &Project) -> Vec<String> {
+pub(super) fn ignored(project: &Project) -> Vec<String> {
     // The usual template for Python has `var`, `instance` and `media`, whether the project uses them or not.
     let has_database = Dependencies::of(project).sqlite_driver().is_some();
     let mut found = Vec::new();
@@ -39,10 +72,9 @@ fn ignored(project: &Project) -> Vec<String> {
             let parts = Vec::from_iter(path.split('/'));
             let Some(last) = parts.iter().position(|part| NAMES.contains(part)) else { continue };
             let directory = parts.get(..=last).unwrap_or_default().join("/");
-            let has_code = CODE.split(' ').any(|name| {
-                project.find(&format!("{directory}/{name}")).iter().any(|file| project.tracks(file))
-            });
-            if !has_code && (has_database || project.0.join(&directory).is_dir()) {
+            if !has_code(project, &directory)
+                && (has_database || project.0.join(&directory).is_dir())
+            {
                 found.push(directory);
             }
         }
@@ -62,11 +94,14 @@ impl Proposal {
         let of_image = image
             .iter()
             .flat_map(|it| it.stage.volumes.iter().map(|path| (path, &it.build.dockerfile)));
-        let of_files =
-            declared.iter().flat_map(|it| it.volumes.iter().map(|path| (path, &it.file)));
+        let of_files = declared
+            .iter()
+            .flat_map(|it| it.volumes.iter().chain(&it.odd_volumes).map(|path| (path, &it.file)));
         let mut found = Vec::new();
         for (volume, file) in of_image.chain(of_files) {
-            match in_project(project, volume, workdir).filter(|_| !self.is_static()) {
+            let place = in_project(project, volume, workdir);
+            match place.filter(|path| !self.is_static() && !path.contains(' ')) {
+                _ if hides_code(project, volume, workdir) => self.unused.push(hiding(volume, file)),
                 Some(path) => found.push((path, file.as_str())),
                 None => self.unused.push(format!(
                     "the volume {volume} of {file}. If the service writes there, add that directory to --persist"

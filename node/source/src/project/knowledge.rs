@@ -160,6 +160,8 @@ pub(super) struct Search {
     pub member: bool,
     /// Package that a manifest must name. No file counts then.
     pub dependency: Option<String>,
+    /// Beginning of the name of a script in `package.json`, in place of a file.
+    pub script: Option<String>,
     /// Variable for which the project must declare a value, which the fact `as` gets. No file counts then.
     pub variable: Option<String>,
 }

@@ -7,7 +7,8 @@ use baton_protocol::baton_toml::container::check_variable;
 use baton_protocol::limits::{TASKS_MAX, WORKERS_MAX};
 use regex_lite::Regex;
 
-use super::declared::{Declared, asked_by, has_word, joined, quoted};
+use super::data;
+use super::declared::{Declared, asked_by, has_word, joined, masked, quoted};
 use super::files::{Project, is_plain};
 use super::image::{Candidate, Fitness, PROXIES};
 use super::knowledge::{Kind, Rule};
@@ -184,7 +185,7 @@ impl Proposal {
                     .map(|it| format!("the command {} of {}", quoted(it), of.file)),
             );
         }
-        it.keep_data(declared, &known, (&stage.volumes, stage.directory.as_deref()));
+        it.keep_data(project, declared, &known, (&stage.volumes, stage.directory.as_deref()));
         it.name_steps(&project.0.join(&context), &known, &scripts);
         let steps = String::from_iter(
             dockerfile
@@ -247,6 +248,15 @@ impl Proposal {
         self.all.warns.append(&mut self.all.warns_without_image);
         let has_venv = self.has_venv();
         self.take_commands(declared, |of| of.is_for_process, |words| in_release(has_venv, words));
+        let lines = declared
+            .iter()
+            .filter(|it| it.is_for_process)
+            .flat_map(|it| it.workers.keys().chain(it.tasks.keys()));
+        if let (Some(output), Some(names)) =
+            (&self.all.output, lines.cloned().reduce(|all, next| format!("{all}, {next}")))
+        {
+            self.all.unknown.push(format!("whether the release has the programs for {names}. It has only what the build writes into {output}"));
+        }
         let refusal = Web::of(declared).and_then(|web| self.take_web(project, &web).err());
         for Declared { file, web, is_for_process, .. } in declared {
             let why = if *is_for_process {
@@ -349,6 +359,7 @@ impl Proposal {
     /// Chooses the paths of `persist` beside the `volumes` of an image, which has this working `directory`.
     fn keep_data(
         &mut self,
+        project: &Project,
         declared: &[Declared],
         known: &Rule,
         (volumes, directory): (&[String], Option<&str>),
@@ -359,17 +370,28 @@ impl Proposal {
         for of in declared {
             for path in of.volumes.iter().filter(|it| !is_in(volumes, it)) {
                 match of.is_for_development || !is_plain(path) {
+                    true if data::is_for_data(path) => {
+                        self.all.keeps_files = true;
+                        self.all.unknown.push(format!("whether the service keeps data in {path}, as it does with {} for development. If so, add that to --persist, or each start loses the data", of.file));
+                    }
                     true => self.unused.push(format!(
                         "the volume {path} of {}, which is for development",
                         of.file
                     )),
+                    false if data::hides_code(project, path, directory) => {
+                        self.unused.push(data::hiding(path, &of.file));
+                    }
                     false => kept.extend((!is_in(&kept, path)).then(|| path.clone())),
                 }
             }
         }
+        let mut ignored = data::ignored(project);
+        ignored.retain(|it| project.0.join(it).is_dir() && !known.persist.contains(it));
+        ignored.dedup();
         let guessed = known
             .persist
             .iter()
+            .chain(&ignored)
             .filter(|it| kept.is_empty() && !has_word(it, &["log", "logs", "env", "php"]));
         let (files, directories): (Vec<_>, Vec<_>) =
             guessed.partition(|it| Path::new(it).extension().is_some());
@@ -378,6 +400,12 @@ impl Proposal {
         );
         let lost = files.iter().map(|it| format!("the application may keep its data in the file {it}, and a container keeps only directories. Put it into one, and add that to --persist"));
         self.all.warns.extend(lost);
+        for of in declared {
+            for path in of.odd_volumes.iter().filter(|it| !is_in(&kept, it)) {
+                self.all.keeps_files = true;
+                self.all.warns.push(format!("{} keeps data in {path}, and a container keeps only directories with plain names. Put the data into one, and add that to --persist", of.file));
+            }
+        }
         // Such a variable tells the application where its volume is.
         let values = declared.iter().filter(|it| !it.is_for_development).flat_map(|it| &it.env);
         for (name, value) in values.filter_map(|(name, it)| Some((name, it.as_ref()?))) {
@@ -449,6 +477,15 @@ impl Proposal {
                 false => self.unused.push(format!("the value of {name:?} in app.json")),
             }
         }
+        let commands =
+            self.all.workers.values().chain(self.all.tasks.values()).chain(&self.all.run);
+        let open = Vec::from_iter(commands.filter(|line| masked(line) != **line).map(|line| {
+            let command = quoted(std::slice::from_ref(line));
+            format!(
+                "the command {command} has a secret, and so has baton.toml. Let it read a variable"
+            )
+        }));
+        self.all.warns.extend(open);
         self.random.extend(declared.iter().flat_map(|it| &it.random).filter(is_name).cloned());
         let names = declared.iter().flat_map(|it| it.env.keys()).filter(is_name);
         self.variables.extend(names.filter(|it| !self.all.env.contains_key(*it)).cloned());

@@ -168,6 +168,11 @@ impl<'a> Recognition<'a> {
         if let Some(name) = &search.dependency {
             return Ok(self.dependencies.has(name));
         }
+        if let Some(start) = &search.script {
+            let file = self.project.values("package.json");
+            let scripts = file.get("scripts").and_then(|it| it.as_object());
+            return Ok(scripts.is_some_and(|all| all.keys().any(|name| name.starts_with(start))));
+        }
         if let Some(name) = &search.variable {
             let value = self.variables.get(name).filter(|it| is_plain(it) && !it.contains(' '));
             facts.extend(search.first.clone().zip(value.cloned()));

@@ -1,3 +1,4 @@
+mod data;
 mod declared;
 mod runtimes;
 mod setups;

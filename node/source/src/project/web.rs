@@ -11,6 +11,10 @@ use super::proposal::Proposal;
 /// Word that stands for the port until the command is quoted.
 const PORT: &str = "@PORT@";
 
+/// Option that names the port at which a server listens, and a number.
+const FIXED_PORT: &str =
+    r"( (?:--port[= ]|-p |(?:-b|--bind|--listen|--http|--http-socket)[= ]\S*:))\d{2,5}\b";
+
 /// Programs that only start the script or the module after them.
 const INTERPRETERS: [&str; 7] = ["python", "python3", "-m", "php", "bundle", "exec", "npx"];
 
@@ -77,6 +81,7 @@ impl Proposal {
                 .in_output(&steps)
                 .ok_or("because the release has only the output of the build")?,
         };
+        let line = self.with_variable_port(line);
         let port =
             Regex::new(r"\$\{PORT(?::?-\d+)?\}|\$PORT\b").map_err(|_| "which cannot be read")?;
         let command = match words(&port.replace_all(&line, PORT).into_owned().into()) {
@@ -89,6 +94,20 @@ impl Proposal {
         self.all.doubts_of_command.clear();
         self.parts.push("its command (Procfile)".to_owned());
         Ok(())
+    }
+
+    /// Puts `$PORT` in the place of the one number at which a line listens, because the group chooses the port.
+    fn with_variable_port(&mut self, line: String) -> String {
+        let Ok(fixed) = Regex::new(FIXED_PORT) else { return line };
+        if line.contains("$PORT")
+            || line.contains("${PORT")
+            || line.contains('\'')
+            || fixed.find_iter(&line).count() != 1
+        {
+            return line;
+        }
+        self.all.assumes.push("the number in the Procfile's line web is its port, so the group's port takes its place".to_owned());
+        fixed.replace(&line, "${1}$$PORT").into_owned()
     }
 
     /// Splits a line at `&&`, and drops the first steps that the build or a task takes. A release is read-only, and each server would

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Declared, entries, has_word, is_secret, items, parse, quoted, take, text, words};
+use super::{Declared, entries, has_word, holds_secret, items, parse, quoted, take, text, words};
 use crate::project::files::Project;
 
 const FILE: &str = "app.json";
@@ -71,7 +71,7 @@ impl Declared {
     fn add_variable(&mut self, name: String, options: &Value) {
         let value = text(options.get("value").unwrap_or(options));
         let is_real = |value: &String| !value.is_empty() && !has_word(value, &PLACEHOLDERS);
-        match value.filter(|value| is_real(value) && !is_secret(&name)) {
+        match value.filter(|value| is_real(value) && !holds_secret(&name, value)) {
             _ if options.get("generator").is_some() => _ = self.random.insert(name),
             Some(value) => _ = self.settings.insert(name, value),
             None => _ = self.env.insert(name, None),

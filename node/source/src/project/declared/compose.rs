@@ -7,10 +7,11 @@ use regex_lite::{Captures, Regex};
 use serde_json::Value;
 
 use super::{
-    BACKING, Build, Declared, TEMPLATES, asked_by, entries, has_word, is_secret, items, joined,
+    BACKING, Build, Declared, TEMPLATES, asked_by, entries, has_word, holds_secret, items, joined,
     parse, quoted, take, text, variables, words,
 };
 use crate::dockerfile::expand;
+use crate::project::data::is_built;
 use crate::project::files::{Project, is_plain};
 use crate::project::image::{DEVELOPMENT, PRODUCTION, PROXIES, is_development_server};
 
@@ -42,8 +43,8 @@ const WORKERS: [&str; 13] = [
     "sidekiq",
 ];
 
-/// Directories that a build fills. A volume would hide those of the next image.
-const BUILT: [&str; 6] = ["node_modules", "static", "staticfiles", "assets", "bundle", "dist"];
+/// Endings of the files of SQLite.
+const DATABASES: [&str; 3] = ["db", "sqlite", "sqlite3"];
 
 /// Keys that baton's own units, networks and names replace.
 const FOREIGN: [&str; 15] = [
@@ -213,14 +214,14 @@ fn of_file(project: &Project, name: &str, mut file: Value) -> Declared {
     let is_alone = services.iter().filter(|it| !is_backing(it)).count() == 1;
     let candidates = services.iter().enumerate().filter(|(_, it)| !is_backing(it)).filter_map(
         |(at, (name, it))| {
-            let (is_built, is_web) = (build_of(directory, it).is_some(), has_word(name, &WEB));
-            let is_own = is_built || has_word(&image(it), &own) || has_word(name, &own);
+            let (has_build, is_web) = (build_of(directory, it).is_some(), has_word(name, &WEB));
+            let is_own = has_build || has_word(&image(it), &own) || has_word(name, &own);
             let listens = it
                 .get("ports")
                 .or(it.get("expose"))
                 .is_some_and(|it| !items(it.clone()).is_empty());
             (is_own || is_alone || WEB.contains(&name.as_str()))
-                .then_some(((is_own, is_built, listens, is_web, it.get("command").is_none()), at))
+                .then_some(((is_own, has_build, listens, is_web, it.get("command").is_none()), at))
         },
     );
     let main = candidates.max().map(|(_, at)| services.remove(at));
@@ -344,7 +345,9 @@ impl Declared {
         for (variable, value) in variables(take(&mut service, "/environment")) {
             let differs = self.env.get(&variable) != Some(&value);
             match value.filter(|value| differs && !value.is_empty()) {
-                Some(value) if self.workers.contains_key(name) && !is_secret(&variable) => {
+                Some(value)
+                    if self.workers.contains_key(name) && !holds_secret(&variable, &value) =>
+                {
                     self.worker_env.entry(name.to_owned()).or_default().insert(variable, value);
                 }
                 Some(_) if self.env.contains_key(&variable) => self.unused.push(format!(
@@ -369,12 +372,15 @@ impl Declared {
         let is_directory = Path::new(path).extension().is_none()
             && !path.ends_with("/.env")
             && !matches!(path, "/etc/localtime" | "/etc/timezone");
-        let is_data = is_directory
-            && !has_files
+        let is_database = path.rsplit_once('.').is_some_and(|it| DATABASES.contains(&it.1));
+        let is_data = (is_database || is_directory && !has_files)
+            && path.starts_with('/')
             && !has_word(mode, &["ro"])
-            && !BUILT.iter().any(|it| Path::new(path).ends_with(it));
-        match is_data && path.starts_with('/') && is_plain(path) && !path.contains([' ', '=', '@'])
-        {
+            && !is_built(path);
+        match is_data {
+            true if is_database || !is_plain(path) || path.contains([' ', '=', '@']) => {
+                self.odd_volumes.push(path.to_owned());
+            }
             true if self.volumes.iter().any(|volume| volume == path) => {}
             true => self.volumes.push(path.to_owned()),
             false => self.unused.push(format!(

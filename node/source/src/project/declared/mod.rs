@@ -5,6 +5,7 @@ mod app_json;
 mod compose;
 mod fly;
 mod kamal;
+mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,7 @@ use regex_lite::Regex;
 use serde_json::Value;
 
 use super::files::Project;
+pub(super) use secrets::{holds_secret, is_secret, masked};
 
 /// Files of platforms that have no reader.
 const OTHER_PLATFORMS: &str = "render.yaml railway.toml railway.json heroku.yml app.yaml nixpacks.toml captain-definition k8s kubernetes helm chart";
@@ -36,23 +38,6 @@ pub(super) const BACKING: [&str; 12] = [
 /// Words in the name of a file that lists the names of variables.
 const TEMPLATES: [&str; 4] = ["example", "sample", "template", "dist"];
 
-/// Words in the name of a variable with a secret, or with an address that may have a password.
-const SECRETS: [&str; 13] = [
-    "secret",
-    "password",
-    "passwd",
-    "pass",
-    "pwd",
-    "key",
-    "token",
-    "salt",
-    "credentials",
-    "auth",
-    "dsn",
-    "url",
-    "uri",
-];
-
 /// Characters of a command that a message quotes.
 const QUOTED_MAX: usize = 70;
 
@@ -69,6 +54,8 @@ pub(super) struct Declared {
     pub probe: Option<String>,
     /// Paths in the container that outlast it.
     pub volumes: Vec<String>,
+    /// Paths with data that no volume of baton can be: single files, and names with unusual characters.
+    pub odd_volumes: Vec<String>,
     pub workers: BTreeMap<String, Vec<String>>,
     /// Variables in which a worker differs from the service.
     pub worker_env: BTreeMap<String, BTreeMap<String, String>>,
@@ -201,16 +188,11 @@ pub(super) fn words(value: &Value) -> Option<Vec<String>> {
     Some(words).filter(|it| it.first().is_some_and(|it| !it.is_empty()))
 }
 
-/// Returns whether the value of a variable is likely to be a secret, which no `baton.toml` may have.
-pub(super) fn is_secret(name: &str) -> bool {
-    has_word(name, &SECRETS)
-}
-
 /// Returns a command for a message.
 pub(super) fn quoted(words: &[String]) -> String {
     format!(
         "`{}`",
-        shorten(&Vec::from_iter(words.join(" ").split_whitespace()).join(" "), QUOTED_MAX)
+        shorten(&masked(&Vec::from_iter(words.join(" ").split_whitespace()).join(" ")), QUOTED_MAX)
     )
 }
 
@@ -327,8 +309,18 @@ fn example_names(project: &Project) -> BTreeSet<String> {
             && !has_word(it, &["test", "dev", "development"])
     });
     let text = String::from_iter(files.filter_map(|it| project.read(&it).ok()));
-    let names = text
-        .lines()
-        .filter_map(|it| Some(it.split_once('=')?.0.trim().trim_start_matches("export ").trim()));
-    names.map(str::to_owned).collect()
+    let (mut names, mut open_quote) = (BTreeSet::new(), None);
+    for line in text.lines() {
+        match (open_quote, line.split_once('=')) {
+            (Some(quote), _) => open_quote = Some(quote).filter(|it| !line.contains(*it)),
+            (None, Some((name, value))) => {
+                names.insert(name.trim().trim_start_matches("export ").trim().to_owned());
+                let mut value = value.trim_start().chars();
+                open_quote =
+                    value.next().filter(|it| "\"'".contains(*it) && !value.any(|c| c == *it));
+            }
+            (None, None) => {}
+        }
+    }
+    names
 }

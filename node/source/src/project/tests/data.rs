@@ -1,0 +1,94 @@
+//! Tests of where a proposal keeps data, and of the secrets that it must not repeat.
+
+use super::*;
+
+const NODE: (&str, &str) = ("package.json", r#"{"scripts": {"start": "node a.js"}}"#);
+const IMAGE: (&str, &str) =
+    ("Dockerfile", "FROM node:22\nWORKDIR /app\nCOPY . .\nEXPOSE 3000\nCMD node a.js\n");
+
+/// Returns the command that creates the group, the findings, and the file.
+fn said(files: &[(&str, &str)]) -> [String; 3] {
+    let proposal = proposed(files).0;
+    let setup = setup(&proposal);
+    [setup.commands[0].clone(), proposal.findings(&setup).join("\n"), proposal.text()]
+}
+
+#[test]
+fn a_path_of_django_that_is_not_read_whole_is_left_to_django() {
+    for (settings, doubt) in [
+        ("MEDIA_ROOT = BASE_DIR / 'mysite' / 'media'", "MEDIA_ROOT"),
+        ("MEDIA_ROOT = BASE_DIR / 'user files'", "MEDIA_ROOT"),
+        ("DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3', 'NAME': X}}", "SQLite"),
+    ] {
+        let [create, findings, _] = said(&[MANAGE, ("mysite/settings.py", settings)]);
+        assert!(
+            create.contains("--servers SERVER --") && !create.contains("--persist"),
+            "{create}"
+        );
+        assert!(findings.contains(doubt), "{findings}");
+    }
+}
+
+#[test]
+fn a_container_keeps_its_uploads_and_not_its_code() {
+    let compose =
+        "services:\n  web:\n    build: .\n    volumes: ['code:/app', './my.db:/app/my.db']\n";
+    let [create, findings, _] = said(&[
+        NODE,
+        IMAGE,
+        ("compose.yaml", compose),
+        (".gitignore", "uploads/\n"),
+        ("uploads/a.png", ""),
+    ]);
+    assert!(create.contains(" --persist /app/uploads "), "{create}");
+    assert!(findings.contains("the volume /app of compose.yaml, which would hide"), "{findings}");
+    assert!(findings.contains("compose.yaml keeps data in /app/my.db"), "{findings}");
+}
+
+#[test]
+fn rails_keeps_the_directory_of_its_local_storage() {
+    for (root, persist) in [("files", "log,storage,files "), ("storage", "log,storage ")] {
+        let storage =
+            format!("local:\n  service: Disk\n  root: <%= Rails.root.join(\"{root}\") %>\n");
+        let files =
+            [("config.ru", ""), ("config/application.rb", ""), ("config/storage.yml", &storage)];
+        let [create, ..] = said(&files);
+        assert!(create.contains(&format!("--persist {persist}")), "{create}");
+    }
+}
+
+#[test]
+fn secrets_stay_out_of_the_file_and_the_findings() {
+    let app = r#"{"env": {"STRIPE": "sk_live_abc123", "CONN": "Server=x;Password=hunter1", "THEME": "dark"},
+        "scripts": {"postdeploy": "curl https://u:hunter2@x.example"}}"#;
+    let [_, findings, file] = said(&[
+        NODE,
+        ("app.json", app),
+        (".env.example", "PEM=\"begin\nhunter3=\nend\"\nLAST=\n"),
+        ("Procfile", "worker: node w.js --password open4\n"),
+    ]);
+    for secret in ["sk_live", "hunter"] {
+        assert!(!findings.contains(secret) && !file.contains(secret), "{findings}\n{file}");
+    }
+    assert!(file.contains("dark") && findings.contains("CONN, LAST, PEM, STRIPE"), "{findings}");
+    assert!(findings.contains("`node w.js --password ***` has a secret"), "{findings}");
+}
+
+#[test]
+fn a_fixed_port_of_the_procfile_becomes_that_of_the_group() {
+    let procfile = ("Procfile", "web: gunicorn app:app -b 0.0.0.0:5000\n");
+    let [.., file] = said(&[("requirements.txt", "gunicorn"), procfile]);
+    assert!(file.contains("0.0.0.0:${port}") && !file.contains("5000"), "{file}");
+}
+
+#[test]
+fn flask_is_known_by_its_dependency_and_keeps_no_package_for_its_logs() {
+    let compose = "services:\n  web:\n    build: .\n    volumes: ['logs:/var/log/quiz']\n";
+    let [create, _, file] = said(&[
+        ("requirements.txt", "Flask==2.1.3\n"),
+        ("wsgi.py", "from quiz import create_app\napp = create_app()\n"),
+        ("quiz/__init__.py", ""),
+        ("compose.yaml", compose),
+    ]);
+    assert!(file.contains("\"wsgi:app\"") && !create.contains("--persist"), "{create}\n{file}");
+}
