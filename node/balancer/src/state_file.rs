@@ -67,28 +67,50 @@ pub fn create_at_boot(path: &Path, group: &GroupName) -> io::Result<()> {
         .map_err(io::Error::other)
 }
 
-/// Ports that servers are to have after the next reload, by their names in HAProxy.
+/// Ports that servers are to have after the next reload, by their names in HAProxy. It also has the slots that this reload adds.
 pub type NextPorts = BTreeMap<String, u16>;
 
-/// Puts ports into the file before a reload, which would otherwise bring back the old ones.
-pub(crate) fn set_ports(path: &Path, ports: &NextPorts) -> io::Result<()> {
+/// Changes that a reload is about to make to a backend.
+pub(crate) struct Coming<'a> {
+    pub(crate) backend: &'a str,
+    pub(crate) ports: &'a NextPorts,
+    /// Answer of the running HAProxy to `show servers state`.
+    pub(crate) states: &'a str,
+}
+
+/// Puts the changes into the file before a reload, which would otherwise bring back the old ports, and send users to idle slots.
+pub(crate) fn announce(path: &Path, coming: &Coming<'_>) -> io::Result<()> {
     match fs::read_to_string(path) {
-        Ok(text) if !ports.is_empty() => replace(path, &with_ports(&text, ports)),
+        Ok(text) if !coming.ports.is_empty() => replace(path, &coming.applied_to(&text)),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
-fn with_ports(text: &str, ports: &NextPorts) -> String {
-    let changed = |line: &str| {
-        let mut fields = Vec::from_iter(line.split(' ').map(str::to_owned));
-        let next = fields.get(NAME).and_then(|name| ports.get(name));
-        if let Some((next, port)) = next.zip(fields.get_mut(PORT)) {
-            *port = next.to_string();
-        }
-        fields.join(" ") + "\n"
-    };
-    text.lines().map(changed).collect()
+impl Coming<'_> {
+    fn applied_to(&self, text: &str) -> String {
+        let changed = |line: &str| {
+            let mut fields = Vec::from_iter(line.split(' ').map(str::to_owned));
+            let next = fields.get(NAME).and_then(|name| self.ports.get(name));
+            if let Some((next, port)) = next.zip(fields.get_mut(PORT)) {
+                *port = next.to_string();
+            }
+            fields.join(" ") + "\n"
+        };
+        let lines = text.lines().chain(self.states.lines()).map(|it| Vec::from_iter(it.split(' ')));
+        let known = Vec::from_iter(lines.filter(|it| it.get(BACKEND) == Some(&self.backend)));
+        let added = self.ports.iter().filter_map(|(name, port)| {
+            let is_new = known.iter().all(|fields| fields.get(NAME) != Some(&name.as_str()));
+            // HAProxy warns of another id than the backend has.
+            let id = known.first()?.first().filter(|_| is_new)?;
+            // Up, with 0 of baton's weight of 100, until the agent has answered.
+            Some(format!(
+                "{id} {} 0 {name} - 2 0 0 100 0 6 3 4 6 22 0 0 - {port} -\n",
+                self.backend
+            ))
+        });
+        text.lines().map(changed).chain(added).collect()
+    }
 }
 
 fn replace(path: &Path, text: &str) -> io::Result<()> {
@@ -116,7 +138,7 @@ impl StateFile {
         servers: &BTreeMap<ServerName, Server>,
         ports: &NextPorts,
     ) {
-        let text = with_ports(&text(states, backend, servers), ports);
+        let text = Coming { backend, ports, states }.applied_to(&text(states, backend, servers));
         if text == self.written && !self.has_failed && self.path.exists() {
             return;
         }
@@ -161,6 +183,15 @@ fn text(states: &str, backend: &str, servers: &BTreeMap<ServerName, Server>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_slot_that_the_reload_adds_begins_without_weight() {
+        let ports = NextPorts::from([("a".to_owned(), 81), ("a:2".to_owned(), 82)]);
+        let coming = Coming { backend: "web", ports: &ports, states: "1\n5 web 1 a 10.0.0.1\n" };
+        let text = coming.applied_to("1\n");
+        assert_eq!(text, "1\n5 web 0 a:2 - 2 0 0 100 0 6 3 4 6 22 0 0 - 82 -\n");
+        assert_eq!(coming.applied_to(&text), text);
+    }
 
     #[test]
     fn only_what_agents_have_said_is_kept() {

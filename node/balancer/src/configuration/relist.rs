@@ -11,7 +11,8 @@ use super::mandate::Mandate;
 use super::trial::{LOADS_WITHIN, Trial, Verdict};
 use super::{Edit, Request, lookup, server_list, settings};
 use crate::checks::{Checks, loaded_by};
-use crate::state_file::{self, NextPorts};
+use crate::haproxy::HaProxy;
+use crate::state_file::{self, Coming, NextPorts};
 use baton_api::client::Client;
 use baton_api::view::BalancerView;
 
@@ -43,18 +44,20 @@ impl Relisting<'_> {
         let view = BalancerView { servers: server_list::servers(next), ..view };
         let after = self.edited(&haproxy, &before, &view, next).await?;
         let running = Checks::read(&view.socket).await?;
+        let states =
+            HaProxy { socket: view.socket.clone(), backends: [].into() }.read().await?.states;
         let checks_take = settings::time_of_checks(&haproxy.whole(&after), &self.mandate.backend);
         self.mandate.untried = Some([before, after.clone()]);
         self.mandate.untried_ports = new_ports(&self.mandate.list, next);
         self.store()?;
         let tried = async {
             haproxy.write(&after).map_err(|it| it.message)?;
-            state_file::set_ports(&view.state_file, &self.mandate.untried_ports)
+            let Mandate { backend, untried_ports: ports, .. } = &self.mandate;
+            state_file::announce(&view.state_file, &Coming { backend, ports, states: &states })
                 .map_err(|error| format!("{}: {error}", view.state_file.display()))?;
             run_reload(&self.mandate.reload)?;
-            let (client, backend) = (self.client, &self.mandate.backend);
             let trial = Trial {
-                client,
+                client: self.client,
                 view: &view,
                 socket: &view.socket,
                 backend,
@@ -135,13 +138,20 @@ impl Relisting<'_> {
     }
 }
 
+/// Returns the ports that change, and those of the slots that are added to a server with two.
 fn new_ports(list: &List, next: &List) -> NextPorts {
     let slots = next
         .iter()
         .flat_map(|(name, entry)| entry.ports.balanced().map(move |slot| (name, entry, slot)));
     let moved = slots.filter_map(|(name, entry, slot)| {
         let port = entry.ports.of(slot)?;
-        (list.get(name)?.ports.of(slot)? != port).then(|| (slot.of(name).to_string(), port))
+        let listed = list.get(name).filter(|it| it.ports.balanced().any(|own| own == slot));
+        let is_new = match listed {
+            Some(listed) => listed.ports.of(slot)? != port,
+            // Only the agent knows which of two slots serves.
+            None => entry.ports.agent_check.is_some() && entry.ports.balanced().count() > 1,
+        };
+        is_new.then(|| (slot.of(name).to_string(), port))
     });
     moved.collect()
 }

@@ -30,13 +30,14 @@ struct Row {
 const SETTINGS: [&str; 5] = ["--port", "--persist", "--var", "env", "--second-port"];
 
 /// Options that have no effect on a service. The tests of the preparation, `containers`, `domains` and `cloud` have them.
-const OTHERS: [&str; 19] = [
+const OTHERS: [&str; 20] = [
     "--request-timeout",
     "--max-upload",
     "--cdn",
     "--allow-removal",
     "--disposable",
     "--domain",
+    "--default-server",
     "--lines",
     "--accept-lines",
     "--certificate",

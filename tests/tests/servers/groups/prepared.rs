@@ -141,8 +141,8 @@ fn wordpress_gets_its_password_from_the_group_and_shares_its_uploads() {
     assert_eq!(answers(&lab, "1 2 3", "/version.php"), "v2 v2 v2");
     assert!(typed(&lab, "baton logs -n 500", 0).contains("seen in the log"));
     assert!(
-        say(&lab["web1"], "baton server prepare -g web --port 8009 --yes", 2)
-            .contains("has port 8000")
+        say(&lab["web1"], "baton server prepare -g web --port 8009 --yes", 0)
+            .contains("listen [::]:8009 default_server; listen 8000 ")
     );
     let uploaded = lb1.output(WP_UPLOAD);
     let path = uploaded.rsplit_once("http://lb1").expect(&uploaded).1.split('<').next().unwrap();
