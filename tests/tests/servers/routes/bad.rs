@@ -52,10 +52,11 @@ fn without_users_a_loop_a_refused_name_and_unserved_styles_reach_one_server() {
         ("host", "return answer(400)", "/ answers 400, and answered 200 before"),
         ("bare", "style = '/assets/a.css'", "the style sheet /assets/a.css answers 404"),
     ] {
-        let said = shop.deploy(version, change, "-o json", 3);
+        shop.write(version, change, "");
+        let said = shop.typed(&format!("baton deploy --version {version} --timeout 5m -o json"), 3);
         assert!(
             said.contains(words)
-                && !(said.contains("web1 has a permit") && said.contains("web2 has a permit")),
+                && said.contains("web1 has a permit") != said.contains("web2 has a permit"),
             "{said}"
         );
         assert_eq!(shop.running(), ["v1"; 2]);
