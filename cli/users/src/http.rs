@@ -1,22 +1,25 @@
 //! Just enough HTTP/1.1. A library would hide the faults that are to be counted, such as a closed connection, by trying again.
 
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpStream;
 
-pub type Connection = BufReader<TcpStream>;
+pub(crate) type Connection = BufReader<TcpStream>;
 
 /// Maximum size of an answer's body, or of one of its chunks.
 const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// Answer to a request.
 pub struct Answer {
+    /// Status code.
     pub status: u16,
+    /// Body, without the framing of chunks.
     pub body: Vec<u8>,
     /// Whether the server closes the connection.
     pub closes: bool,
 }
 
 /// Returns whether an idle connection is still open. Its end, or any byte on it, would be readable.
-pub fn is_open(stream: &TcpStream) -> bool {
+pub(crate) fn is_open(stream: &TcpStream) -> bool {
     let peek = || {
         stream.set_nonblocking(true)?;
         let peeked = stream.peek(&mut [0]);
@@ -36,7 +39,14 @@ fn wrong(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
-pub fn exchange(connection: &mut Connection, request: &[u8]) -> io::Result<Answer> {
+/// Sends a request, and reads its answer.
+///
+/// # Errors
+/// There is no whole answer.
+pub fn exchange(
+    connection: &mut BufReader<impl Read + Write>,
+    request: &[u8],
+) -> io::Result<Answer> {
     connection.get_mut().write_all(request)?;
     let mut line = String::new();
     if connection.read_line(&mut line)? == 0 {
@@ -65,7 +75,7 @@ pub fn exchange(connection: &mut Connection, request: &[u8]) -> io::Result<Answe
     Ok(Answer { status, body, closes })
 }
 
-fn read(connection: &mut Connection, length: usize) -> io::Result<Vec<u8>> {
+fn read(connection: &mut impl Read, length: usize) -> io::Result<Vec<u8>> {
     if length > BODY_BYTES_MAX {
         return Err(wrong("a body that is too large"));
     }
@@ -78,7 +88,7 @@ fn read(connection: &mut Connection, length: usize) -> io::Result<Vec<u8>> {
 }
 
 /// Reads a chunked body (RFC 9112, section 7.1). The last chunk is empty.
-fn read_chunks(connection: &mut Connection) -> io::Result<Vec<u8>> {
+fn read_chunks(connection: &mut BufReader<impl Read>) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
     loop {
         let mut line = String::new();

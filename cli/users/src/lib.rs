@@ -2,7 +2,7 @@
 //!
 //! The demo and the tests both judge baton with these. They know only addresses, and nothing of baton.
 
-mod http;
+pub mod http;
 pub mod load;
 pub mod probe;
 

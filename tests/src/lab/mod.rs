@@ -27,10 +27,10 @@ mod wheels;
 use std::io::Write as _;
 use std::ops::Index;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use crate::mesh::wait;
-use crate::programs::{baton, run};
+use crate::programs::baton;
 use crate::skip::skip;
 pub use debian::System;
 pub use server::Server;
@@ -97,15 +97,7 @@ impl Lab {
         let remover = remover.map_err(|error| format!("setsid: {error}"))?;
         let mut lab = Self { servers: Vec::new(), slot, debian, remover: Some(remover) };
 
-        std::fs::create_dir(slot.directory()).map_err(|error| error.to_string())?;
-        // Large pages halve the time for a copy of the program, which each server gets.
-        let has_large_pages = Path::new("/sys/kernel/mm/transparent_hugepage").exists();
-        let options = if has_large_pages { "mode=0700,huge=within_size" } else { "mode=0700" };
-        let mount = ["-t", "tmpfs", "-o", options, "tmpfs"];
-        let mounted = run(Command::new("mount").args(mount).arg(slot.directory()));
-        if mounted.code != 0 {
-            return Err(mounted.stderr);
-        }
+        server::mount_memory(&slot.directory())?;
         network::create(slot)?;
         lab.add(names)?;
         Ok(lab)

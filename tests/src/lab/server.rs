@@ -39,6 +39,10 @@ const IDLE_GENERATORS: [&str; 11] = [
 /// Directories of the container engines below `/var/lib`. They lie beside the disk, which is an overlay and cannot hold another one.
 const STORAGES: [&str; 2] = ["docker", "containers"];
 
+/// Size of a full disk, and the file that fills it.
+const FULL_DISK_SIZE: &str = "256M";
+const FILLING: &str = "/var/tmp/filling";
+
 /// Debian system with systemd and its own address.
 #[derive(Debug)]
 pub struct Server {
@@ -63,6 +67,7 @@ impl Server {
             return Err(format!("{name:?} is not a server's name such as web1"));
         }
         let this = Self { name: name.to_owned(), address, slot };
+        mount_memory(&this.directory())?;
         this.create_disk(debian)?;
         network::connect(slot, name, address)?;
         Ok(this)
@@ -235,6 +240,29 @@ impl Server {
         network::plug(self.slot, &self.name).unwrap();
     }
 
+    /// Makes the server's disk small, and fills it until [`free_disk`](Self::free_disk). The disk stays full after a reboot.
+    #[track_caller]
+    pub fn fill_disk(&self) {
+        self.resize_disk(FULL_DISK_SIZE);
+        let filling = self.shell(&format!("head -c {FULL_DISK_SIZE} /dev/zero >{FILLING}")).code(1);
+        assert!(filling.stderr.contains("No space left"), "{filling:?}");
+    }
+
+    /// Gives the server its room back.
+    #[track_caller]
+    pub fn free_disk(&self) {
+        self.resize_disk("50%");
+        self.output(&format!("rm {FILLING}"));
+    }
+
+    #[track_caller]
+    fn resize_disk(&self, size: &str) {
+        run(Command::new("mount")
+            .args(["-o", &format!("remount,size={size}")])
+            .arg(self.directory()))
+        .code(0);
+    }
+
     /// Runs a command line as root, as if logged in.
     pub fn shell(&self, line: &str) -> Ended {
         match self.command(&["bash", "--login", "-c", line]) {
@@ -283,6 +311,16 @@ impl Server {
             std::fs::remove_file(&path).unwrap();
         }
         std::fs::write(path, contents).unwrap();
+    }
+
+    /// Returns the text of all files with this name that the server has written below some directories. Works on a server that is off, too.
+    pub fn read_all(&self, name: &str, directories: &[&str]) -> String {
+        let written = directories.iter().map(|it| self.directory().join("changes").join(it));
+        let places = written.chain(STORAGES.map(|it| self.directory().join(it)));
+        run(Command::new("find")
+            .args(places)
+            .args(["-type", "f", "-name", name, "-exec", "cat", "{}", "+"]))
+        .stdout
     }
 
     /// Copies a file of this host, with its permissions. Replaces a program even while it runs.
@@ -339,4 +377,15 @@ fn within(limit: Duration, mut done: impl FnMut() -> bool) -> Result<Duration, S
         std::thread::sleep(Duration::from_millis(50));
     }
     Ok(begun.elapsed())
+}
+
+/// Makes a directory with a file system in memory.
+pub(super) fn mount_memory(directory: &Path) -> Result<(), String> {
+    std::fs::create_dir(directory).map_err(|error| error.to_string())?;
+    // Large pages halve the time for a copy of the program, which each server gets.
+    let has_large_pages = Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+    let options = if has_large_pages { "mode=0700,huge=within_size" } else { "mode=0700" };
+    let mounted =
+        run(Command::new("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(directory));
+    if mounted.code == 0 { Ok(()) } else { Err(mounted.stderr) }
 }

@@ -15,6 +15,7 @@ mod conversion;
 mod deployments;
 mod documents;
 mod domains;
+mod drill;
 mod first_steps;
 mod first_tries;
 mod from_a_server;

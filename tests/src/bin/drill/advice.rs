@@ -1,0 +1,46 @@
+//! Commands that a reader takes from baton's output.
+
+/// Conditions of advice that are false once the drill's faults are over, and advice that gives up instead of mending.
+const UNFIT: [&str; 8] = [
+    "lost for good",
+    "powered off",
+    "another balancer",
+    "to do without",
+    "SELinux",
+    "server quarantine",
+    "baton logs",
+    "baton status",
+];
+
+/// Returns the commands in a text, in their order. It leaves out those with a word in capitals, which a person would have to replace.
+pub fn commands(text: &str) -> Vec<String> {
+    let sentences = text.lines().flat_map(|line| line.split(". ")).flat_map(|it| it.split("; "));
+    let fitting = sentences.filter(|sentence| !UNFIT.iter().any(|words| sentence.contains(words)));
+    let parts = fitting.flat_map(|sentence| sentence.trim().split(": "));
+    let commands = parts.filter(|part| part.starts_with("baton ") || part.starts_with("ssh "));
+    let commands = commands
+        .map(|part| part.split([',', '(', ')']).next().unwrap().trim_end_matches(['.', ' ']));
+    let is_placeholder = |word: &str| {
+        word.len() > 2 && word.chars().all(|sign| sign.is_ascii_uppercase() || sign == '@')
+    };
+    commands.filter(|command| !command.split(' ').any(is_placeholder)).map(str::to_owned).collect()
+}
+
+/// Returns whether a command only shows further advice.
+pub fn only_shows(command: &str) -> bool {
+    ["doctor", "rollout show"].iter().any(|words| command.contains(words))
+}
+
+#[test]
+fn commands_end_with_their_sentence_and_need_a_true_condition() {
+    let text = "web: the rollout is paused: a task failed. To try again: baton task again -g web. For details: baton rollout show\n    \
+                if web1 is lost for good: baton recover\n    for a new machine: baton server replace web1 USER@HOST\n    ssh -t dev@lb1 sudo systemctl start nginx";
+    assert_eq!(
+        commands(text),
+        [
+            "baton task again -g web",
+            "baton rollout show",
+            "ssh -t dev@lb1 sudo systemctl start nginx"
+        ]
+    );
+}

@@ -1,0 +1,121 @@
+//! `cargo run --profile fast --bin drill -- --seed 1`: an operator's commands and faults on booted servers. See docs/testing.md.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod advice;
+mod judge;
+mod operator;
+mod plan;
+mod project;
+mod run;
+mod site;
+mod terminal;
+mod users;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use clap::Parser;
+
+use plan::{Plan, to_line};
+use run::Counts;
+use terminal::Terminal;
+
+/// Time that must be left for a further seed to begin.
+const SEED_NEEDS: Duration = Duration::from_secs(150);
+
+/// Runs an operator's commands and faults on booted servers, and judges by what the users get.
+#[derive(Debug, Parser)]
+struct Arguments {
+    /// First seed. The following ones are taken in turn
+    #[arg(long, required_unless_present = "files", conflicts_with = "files")]
+    seed: Option<u32>,
+    /// Most seeds to take
+    #[arg(long, default_value_t = 1)]
+    seeds: u32,
+    /// Steps of each seed
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(..=1000))]
+    steps: u16,
+    /// Labs at the same time
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=16))]
+    labs: u8,
+    /// Minutes after which no further step begins
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=45))]
+    minutes: u64,
+    /// Directory for the steps, the transcript and the journals of each drill
+    #[arg(long, default_value = "target/drill")]
+    into: PathBuf,
+    /// Files with a setup and its steps, instead of seeds
+    files: Vec<PathBuf>,
+}
+
+fn main() -> Result<ExitCode, String> {
+    let arguments = Arguments::parse();
+    let seeds = arguments
+        .seed
+        .into_iter()
+        .flat_map(|first| (u64::from(first)..).take(arguments.seeds as usize));
+    let seeded =
+        seeds.map(|seed| (format!("seed-{seed}"), Plan::of_seed(seed, arguments.steps.into())));
+    let written = arguments.files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
+    let (plans, results) = (Mutex::new(seeded.chain(written)), Mutex::new(Vec::new()));
+    let (began, time) = (Instant::now(), Duration::from_secs(60 * arguments.minutes));
+    let next = || plans.lock().unwrap().next();
+    let in_turn = || {
+        while let Some((name, plan)) = next() {
+            let result = drill(&name, &plan, &arguments.into.join(&name), began + time);
+            results.lock().unwrap().push(result);
+            if arguments.seed.is_some() && began.elapsed() + SEED_NEEDS > time {
+                break;
+            }
+        }
+    };
+    std::thread::scope(|scope| (0..arguments.labs).for_each(|_| _ = scope.spawn(in_turn)));
+
+    let results = results.into_inner().unwrap();
+    let sum =
+        |of: fn(&Counts) -> usize| results.iter().map(|(counts, _)| of(counts)).sum::<usize>();
+    let failed = results.iter().filter(|(_, has_passed)| !has_passed).count();
+    let (commands, faults, requests) =
+        (sum(|it| it.commands), sum(|it| it.faults), sum(|it| it.requests));
+    println!(
+        "{failed} of {} drills failed: {commands} commands, {faults} faults, {requests} requests, in {:.0?}",
+        results.len(),
+        began.elapsed()
+    );
+    Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn read(file: &Path) -> Result<(String, Plan), String> {
+    let plan = std::fs::read_to_string(file)
+        .map_err(|error| error.to_string())
+        .and_then(|text| Plan::parse(&text));
+    let name = format!("file-{}", file.file_stem().unwrap_or_default().display());
+    Ok((name, plan.map_err(|why| format!("{}: {why}", file.display()))?))
+}
+
+/// Runs one plan, prints its result, and returns whether it has passed.
+fn drill(name: &str, plan: &Plan, directory: &Path, deadline: Instant) -> (Counts, bool) {
+    std::fs::create_dir_all(directory).unwrap();
+    let steps = directory.join(format!("{name}.jsonl"));
+    std::fs::write(&steps, plan.to_text()).unwrap();
+    let (terminal, mut counts) = (Terminal::open(&directory.join("transcript")), Counts::default());
+    let result = run::drill(plan, &terminal, directory, deadline, &mut counts);
+    let Counts { commands, faults, requests, failed } = counts;
+    let summary = format!(
+        "{name} {}: {commands} commands, {faults} faults, {failed} of {requests} requests failed",
+        to_line(&plan.setup)
+    );
+    match &result {
+        Ok(()) => println!("{summary}: passed"),
+        Err(why) => println!(
+            "{summary}\n{}\n{name} {why}\nIts transcript and journals are in {}. To run it again: drill {}\n",
+            terminal.commands(),
+            directory.display(),
+            steps.display()
+        ),
+    }
+    (counts, result.is_ok())
+}

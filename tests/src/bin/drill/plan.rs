@@ -1,0 +1,276 @@
+//! Setup and steps of a drill: their choice by a seed, and their file, which has one line of JSON for each.
+
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng as _, SeedableRng as _};
+use serde::{Deserialize, Serialize};
+
+/// Kind of the service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Kind {
+    Process,
+    Static,
+    Php,
+    Docker,
+}
+
+/// Form of the balancer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Front {
+    /// baton's nginx without a domain.
+    Nginx,
+    /// baton's nginx with HTTPS.
+    Domain,
+    Haproxy,
+    /// A balancer without baton, in front of each server's own nginx.
+    Behind,
+}
+
+/// State of the servers before the first step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Setup {
+    pub kind: Kind,
+    /// Number of the group's servers, from `web1` on.
+    pub servers: usize,
+    pub front: Front,
+    /// A name that no server of the group has is that of a witness.
+    pub balancers: Vec<String>,
+    /// Whether the last released baton sets the mesh up.
+    pub released: bool,
+    /// Whether the group keeps the default of `min_healthy`. Otherwise it has 2 s, so that more steps fit into a run.
+    pub default_pace: bool,
+}
+
+/// Defect of a release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Flaw {
+    NeverStarts,
+    FrontPage,
+    Orders,
+    CrashesLater,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Strategy {
+    Rolling,
+    Canary,
+    BlueGreen,
+}
+
+/// Work of the operator. A number chooses among the servers that there are at that time, so that a shortened list still runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Action {
+    Deploy,
+    DeployBad(Flaw),
+    Rollback,
+    Restart,
+    SetVariable,
+    SetFatalVariable,
+    UndoVariable,
+    MovePort,
+    ToggleSecondPort,
+    SetStrategy(Strategy),
+    SetUploadLimit,
+    ShowMaintenancePage,
+    AddServer,
+    Shrink(usize),
+    Leave(usize),
+    Reboot(usize),
+    DrainAndReturn(usize),
+    Upgrade,
+    RaiseLevel,
+}
+
+/// Way in which the operator types a command. Times are milliseconds from its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Manner {
+    Whole,
+    /// Ctrl-C, and then the same command.
+    Interrupted(u64),
+    /// A lost connection, and then the same command.
+    Disconnected(u64),
+    /// Ctrl-C, and nothing more.
+    Abandoned(u64),
+    /// The same command once more after its end.
+    Repeated,
+    /// The next step begins at that time.
+    Overlapping(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fault {
+    PowerCut,
+    /// A power cut from which the machine does not return.
+    Loss,
+    CutNetwork,
+    FullDisk,
+    /// Stopped nginx or HAProxy. Only baton's advice starts it again.
+    StoppedBalancer,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Step {
+    Do(Action, Manner),
+    Break(Fault, usize),
+    /// End of all faults, followed by a deployment that must work.
+    Mend,
+    /// Command of root on a machine, of which the judge does not hear. No seed chooses it.
+    Shell(String, String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    pub setup: Setup,
+    pub steps: Vec<Step>,
+}
+
+impl Plan {
+    /// Chooses a setup, and at least so many steps.
+    pub fn of_seed(seed: u64, length: usize) -> Self {
+        let mut dice = Dice(ChaCha8Rng::seed_from_u64(seed));
+        let (setup, mut steps) = (dice.setup(), Vec::new());
+        if setup.released {
+            // Nobody can mend the released program, so it only sets the mesh up.
+            steps.push(Step::Do(Action::Upgrade, dice.manner()));
+        }
+        let mut is_level_low = setup.released;
+        while steps.len() < length {
+            if is_level_low && dice.below(4) == 0 {
+                is_level_low = false;
+                steps.push(Step::Do(Action::RaiseLevel, dice.manner()));
+            }
+            match dice.below(4) {
+                0 => steps.extend(dice.incident()),
+                _ => steps.push(Step::Do(dice.action(), dice.manner())),
+            }
+        }
+        Self { setup, steps }
+    }
+
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let mut lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
+        let setup = parse_line(lines.next().ok_or("the file is empty")?)?;
+        Ok(Self { setup, steps: lines.map(parse_line).collect::<Result<_, _>>()? })
+    }
+
+    pub fn to_text(&self) -> String {
+        [to_line(&self.setup)]
+            .into_iter()
+            .chain(self.steps.iter().map(to_line))
+            .map(|line| line + "\n")
+            .collect()
+    }
+}
+
+fn parse_line<T: serde::de::DeserializeOwned>((number, line): (usize, &str)) -> Result<T, String> {
+    serde_json::from_str(line).map_err(|error| format!("line {number} of the file: {error}"))
+}
+
+pub fn to_line(value: &impl Serialize) -> String {
+    serde_json::to_string(value).unwrap()
+}
+
+struct Dice(ChaCha8Rng);
+
+impl Dice {
+    fn below(&mut self, bound: usize) -> usize {
+        self.0.next_u32() as usize % bound
+    }
+
+    fn one_of<T: Copy>(&mut self, all: &[T]) -> T {
+        all[self.below(all.len())]
+    }
+
+    fn setup(&mut self) -> Setup {
+        use {Front::*, Kind::*};
+        let kind = self.one_of(&[Process, Process, Process, Static, Php, Docker]);
+        let (servers, released) = (self.one_of(&[1, 2, 2, 2, 3, 4]), self.below(4) == 0);
+        let front = match self.one_of(&[Nginx, Domain, Domain, Haproxy, Behind]) {
+            Nginx if released => Domain,
+            Behind if matches!(kind, Static | Php) => Domain,
+            front => front,
+        };
+        let balancers: &[&str] = match (front, servers, self.below(3)) {
+            (Behind, ..) => &[],
+            (_, 1, _) | (_, 3.., 0) => &["web1"],
+            (Domain, _, 1) => &["web2", "lb1"],
+            _ => &["lb1"],
+        };
+        let balancers = balancers.iter().map(ToString::to_string).collect();
+        Setup { kind, servers, front, balancers, released, default_pace: self.below(4) == 0 }
+    }
+
+    fn action(&mut self) -> Action {
+        use {Action::*, Flaw::*, Strategy::*};
+        let (bad, server) = (
+            DeployBad(self.one_of(&[NeverStarts, FrontPage, Orders, CrashesLater])),
+            self.below(12),
+        );
+        let strategy = SetStrategy(self.one_of(&[Rolling, Canary, BlueGreen]));
+        #[rustfmt::skip]
+        let all = [
+            Deploy, Deploy, Deploy, Deploy, bad, bad, bad, Rollback, Rollback, Restart, SetVariable, SetVariable, SetFatalVariable,
+            UndoVariable, MovePort, ToggleSecondPort, strategy, strategy, SetUploadLimit, ShowMaintenancePage, AddServer, AddServer,
+            Shrink(server), Leave(server), Reboot(server), DrainAndReturn(server),
+        ];
+        self.one_of(&all)
+    }
+
+    /// Returns a moment in a command. Most lie in its first seconds, in which even a short one still runs.
+    fn moment(&mut self) -> u64 {
+        let within = self.one_of(&[1_500, 4_000, 10_000]);
+        200 + self.below(within) as u64
+    }
+
+    fn manner(&mut self) -> Manner {
+        use Manner::*;
+        let at = self.moment();
+        self.one_of(&[
+            Whole,
+            Whole,
+            Whole,
+            Interrupted(at),
+            Disconnected(at),
+            Abandoned(at),
+            Repeated,
+            Overlapping(at),
+            Overlapping(at),
+        ])
+    }
+
+    /// Returns a fault, mostly in the middle of a command, with the work that is done while it lasts.
+    fn incident(&mut self) -> Vec<Step> {
+        use Fault::*;
+        let mut steps = Vec::new();
+        if self.below(3) > 0 {
+            steps.push(Step::Do(self.action(), Manner::Overlapping(self.moment())));
+        }
+        steps.push(Step::Break(
+            self.one_of(&[PowerCut, PowerCut, Loss, CutNetwork, FullDisk, StoppedBalancer]),
+            self.below(12),
+        ));
+        if self.below(2) == 0 {
+            steps.push(Step::Do(self.action(), Manner::Whole));
+        }
+        steps.push(Step::Mend);
+        steps
+    }
+}
+
+#[test]
+fn a_plan_comes_back_from_its_file_and_a_wrong_line_is_named() {
+    for seed in 0..50 {
+        let plan = Plan::of_seed(seed, 12);
+        assert_eq!(Plan::parse(&plan.to_text()), Ok(plan));
+    }
+    let text = Plan::of_seed(1, 0).to_text() + "\n\"wait\"\n";
+    assert!(Plan::parse(&text).unwrap_err().contains("unknown variant `wait`"));
+}

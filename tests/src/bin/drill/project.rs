@@ -1,0 +1,146 @@
+//! Shop of the drill, for each kind of service. Each answer tells who gives it, in words of the form `release=v3`.
+
+use crate::plan::{Flaw, Front, Kind, Setup};
+
+/// Path and contents of a file that no user may get.
+pub const CLOSED_PATH: &str = "/private/plan.txt";
+pub const CLOSED_TEXT: &str = "for staff only";
+
+/// End of each value of the variable `COLOR`. Pages show only the number at its beginning.
+pub const SECRET: &str = "-k7QwZx91mPa2";
+
+/// Number of the value with which the service fails.
+pub const FATAL: u32 = 0;
+
+const NODE: &str = r#"
+const fs = require("fs"), color = process.env.COLOR ?? "", port = process.argv[2], flaw = "@FLAW";
+if (flaw == "NeverStarts" || color.startsWith("0-")) throw new Error(`cannot use ${color}`);
+if (flaw == "CrashesLater") setTimeout(() => process.exit(1), 8000);
+const who = `release=@RELEASE server=${require("os").hostname()} color=${color.split("-")[0]} port=${port} `;
+require("http").createServer((request, answer) => request.resume().on("end", () => {
+  const [path, order] = request.url.split("?"), end = (status, text) => { answer.statusCode = status; answer.end(text); };
+  try {
+    if (path == "/") end(flaw == "FrontPage" ? 500 : 200, (answer.setHeader("content-type", "text/html"), `@PAGE${who}`));
+    else if (path == "/up") end(200, "up");
+    else if (path != "/cgi-bin/order") end(200, fs.readFileSync("." + path));
+    else if (flaw == "Orders") end(500, who);
+    else end(200, (fs.appendFileSync("uploads/ledger", `\n${order}\n`), who));
+  } catch (error) { end(error.code == "ENOENT" ? 404 : 500, who); }
+})).listen(port);
+"#;
+
+const PHP: &str = r#"<?php
+$color = explode("-", (string) getenv("COLOR"))[0];
+$is_order = str_starts_with($_SERVER["REQUEST_URI"], "/cgi-bin/order");
+if ($color === "0" || !in_array("@FLAW", ["", $is_order ? "FrontPage" : "Orders"])) http_response_code(500);
+elseif ($is_order && !file_put_contents(__DIR__ . "/uploads/ledger", "\n{$_SERVER["QUERY_STRING"]}\n", FILE_APPEND)) http_response_code(500);
+echo '@PAGE', "release=@RELEASE server=", gethostname(), " color=$color ";
+"#;
+
+/// Script for BusyBox's httpd, which closes the connection after each answer.
+const CGI: &str = r#"#!/bin/sh
+status="200 OK"
+case $0,@FLAW in
+  *index.cgi,FrontPage | *order,Orders) status="500 Error" ;;
+  *order,*) printf '\n%s\n' "$QUERY_STRING" >>/app/uploads/ledger || status="500 Error" ;;
+esac
+page="@PAGErelease=@RELEASE color=${COLOR%%-*} "
+printf 'HTTP/1.1 %s\r\nConnection: close\r\nContent-Type: text/html\r\nContent-Length: %s\r\n\r\n%s' "$status" ${#page} "$page"
+"#;
+
+const START: &str = r#"case @FLAW,$COLOR in NeverStarts,* | *,0-*) echo "cannot use $COLOR" && exit 1 ;; CrashesLater,*) limit="timeout 8" ;; esac
+trap exit TERM
+$limit httpd -f -p 8080 &
+wait $!
+"#;
+
+const DOCKERFILE: &str = r#"FROM scratch
+COPY busybox /bin/
+RUN ["/bin/busybox", "--install", "-s", "/bin"]
+WORKDIR /app
+COPY site .
+RUN chmod +x cgi-bin/*
+CMD ["sh", "start"]
+"#;
+
+const PROCESS_TOML: &str = r#"run.command = ["node", "shop.js", "${port}"]
+ready.http = "http://127.0.0.1:${port}/up"
+build.command = ["sleep", "1"]
+task = [{ name = "migrate", command = ["sleep", "1"] }]
+worker = [{ name = "mail", command = ["sleep", "infinity"] }]
+"#;
+
+const DOCKER_TOML: &str = r#"build.dockerfile = "Dockerfile"
+container.port = 8080
+ready.http = "http://127.0.0.1:${port}/up"
+"#;
+
+/// Returns whether a release has a flaw, by its name.
+pub fn is_bad(release: &str) -> bool {
+    release.ends_with("-bad")
+}
+
+/// Returns the path and the text of each file of a release.
+pub fn files(setup: &Setup, release: &str, flaw: Option<Flaw>) -> Vec<(String, String)> {
+    // Only baton's own site finds the files of another release, and an image cannot have `assets`.
+    let finds_files = matches!(setup.front, Front::Nginx | Front::Domain) && !setup.released;
+    let style = match setup.kind == Kind::Docker && !finds_files {
+        true => "assets/shop.css".to_owned(),
+        false => format!("assets/{release}.css"),
+    };
+    let (mut files, mut toml) = match setup.kind {
+        Kind::Process => (vec![("shop.js", NODE)], PROCESS_TOML.to_owned()),
+        Kind::Docker => (
+            vec![
+                ("cgi-bin/index.cgi", CGI),
+                ("cgi-bin/order", CGI),
+                ("start", START),
+                ("up", "up"),
+            ],
+            DOCKER_TOML.to_owned(),
+        ),
+        Kind::Php => (vec![("index.php", PHP)], String::new()),
+        Kind::Static => (vec![("index.html", "@PAGErelease=@RELEASE ")], String::new()),
+    };
+    if !finds_files && setup.kind != Kind::Docker {
+        toml += "assets = ['assets']\n";
+    }
+    if setup.front == Front::Behind {
+        toml += "drain = { balancer_delay = '5s', return_delay = '5s' }\n";
+    }
+    if matches!(setup.kind, Kind::Php | Kind::Static) {
+        toml += if setup.released { "[files]\n" } else { "files.closed = ['private']\n" };
+    }
+    if setup.kind != Kind::Static || flaw.is_none() {
+        files.push((&style, "p { color: teal }"));
+    }
+    if is_closed_by_release(setup) || is_closed_by_lines(setup) {
+        files.push((&CLOSED_PATH[1..], CLOSED_TEXT));
+    }
+
+    let (page, flaw) = (
+        format!("<!doctype html><link rel=stylesheet href=/{style}><p>"),
+        flaw.map(|it| format!("{it:?}")).unwrap_or_default(),
+    );
+    let fill = |text: &str| {
+        text.replace("@PAGE", &page).replace("@RELEASE", release).replace("@FLAW", &flaw)
+    };
+    let place = if setup.kind == Kind::Docker { "site/" } else { "" };
+    let mut files = Vec::from_iter(
+        files.into_iter().map(|(path, text)| (format!("{place}{path}"), fill(text))),
+    );
+    files.extend(
+        (setup.kind == Kind::Docker).then(|| ("Dockerfile".to_owned(), DOCKERFILE.to_owned())),
+    );
+    files.push(("baton.toml".to_owned(), format!("service = 'shop'\n{toml}")));
+    files
+}
+
+fn is_closed_by_release(setup: &Setup) -> bool {
+    matches!(setup.kind, Kind::Php | Kind::Static) && !setup.released
+}
+
+/// Returns whether the operator's own lines for nginx close the path.
+pub fn is_closed_by_lines(setup: &Setup) -> bool {
+    !is_closed_by_release(setup) && !setup.released && setup.front != Front::Haproxy
+}

@@ -1,0 +1,274 @@
+//! Machines of a drill: their setup, and the faults that happen to them.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use baton_tests::lab::laptop::{LAPTOP, PROJECT};
+use baton_tests::lab::{Lab, Server, System};
+use baton_tests::package::{debian_package, uncompressed_package};
+use baton_tests::released;
+use serde_json::Value;
+
+use crate::plan::{Fault, Flaw, Front, Kind, Setup};
+use crate::project;
+use crate::terminal::{Said, Terminal, until};
+use crate::users::{DOMAIN, Entrance};
+
+/// Time after which a command of the setup, or one that only looks, is given up.
+const SET_UP_WITHIN: Duration = Duration::from_secs(300);
+const SHOWN_WITHIN: Duration = Duration::from_secs(60);
+
+/// Package of the program under test on the laptop.
+pub const PACKAGE: &str = "/srv/baton.deb";
+
+const CERTIFICATE: &str = "openssl req -x509 -days 90 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop.example \
+    -addext basicConstraints=critical,CA:FALSE -addext subjectAltName=DNS:shop.example -keyout ~/key.pem -out ~/chain.pem";
+
+const OUTER_BALANCER: &str = "defaults\n mode http\n option forwardfor\n timeout connect 2s\n timeout client 60s\n timeout server 60s\n \
+    timeout check 5s\n option httpchk GET /baton-health\nlisten web\n bind :80\n balance roundrobin\n";
+
+const FRONTEND: &str = r"printf 'frontend public\n bind :80\n default_backend web\n' >>/etc/haproxy/haproxy.cfg && systemctl reload haproxy";
+
+pub struct Site<'a> {
+    pub lab: Lab,
+    pub setup: Setup,
+    pub terminal: &'a Terminal,
+    /// Faults that last, each with its machine.
+    faults: Mutex<Vec<(Fault, String)>>,
+    /// Last number that a release or a value has got.
+    counter: AtomicU32,
+}
+
+impl<'a> Site<'a> {
+    /// Boots the group's servers, a spare one, the balancers and the laptop.
+    pub fn boot(setup: &Setup, terminal: &'a Terminal) -> Result<Self, String> {
+        let mut names =
+            Vec::from_iter((1..=setup.servers + 1).map(|number| format!("web{number}")));
+        names.extend(setup.balancers.iter().filter(|name| !name.starts_with("web")).cloned());
+        let system = if setup.kind == Kind::Php { System::Applications } else { System::Usual };
+        let lab =
+            Lab::try_start(system, [LAPTOP].into_iter().chain(names.iter().map(String::as_str)))?;
+        let (faults, counter) = Default::default();
+        Ok(Self { lab, setup: setup.clone(), terminal, faults, counter })
+    }
+
+    /// Founds the mesh, and deploys the first release. Returns the recovery key.
+    pub fn open(&self) -> String {
+        let Setup { kind, servers, balancers, released, default_pace, .. } = &self.setup;
+        let package = if *released { released::package() } else { uncompressed_package() };
+        let laptop = self.lab.set_up_laptop(&package);
+        let webs = Vec::from_iter((1..=*servers).map(|number| format!("web{number}")));
+        let witnesses = Vec::from_iter(balancers.iter().filter(|name| !webs.contains(name)));
+        for name in webs.iter().chain(witnesses.iter().copied()) {
+            // That `baton init` installs it would take a processor for seconds. A server that joins later gets it from baton.
+            self.lab[name].install_package(&package);
+            self.lab[name].output("rm *.deb");
+            self.hand_over(&self.lab[name]);
+        }
+        let witnesses =
+            String::from_iter(witnesses.iter().map(|name| format!(" --witness dev@{name}")));
+        let founded =
+            self.set_up(&format!("baton init acme --with dev@{}{witnesses}", webs.join(",dev@")));
+        let kind = match kind {
+            Kind::Process => "--persist uploads --separate-files",
+            Kind::Static => "--kind static",
+            Kind::Php => "--kind php --persist uploads --separate-files",
+            Kind::Docker => "--kind docker --persist /app/uploads --separate-files",
+        };
+        self.set_up(&format!(
+            "baton group create web --servers {} --port 8000 {kind} {} --yes",
+            webs.join(","),
+            self.prepare_front()
+        ));
+        balancers.iter().for_each(|name| self.let_users_in(name));
+        if !default_pace {
+            self.set_up("baton group set web --min-healthy 2s");
+        }
+        self.set_up(&self.write_release(None).1);
+        if *released {
+            laptop.copy_file(&debian_package(), PACKAGE);
+            laptop.output(&format!("chmod a+r {PACKAGE} && dpkg --install {PACKAGE}"));
+        }
+        let (_, after) =
+            founded.split_once("needs it:").expect("baton init shows the recovery key");
+        after.trim_start().lines().next().unwrap().to_owned()
+    }
+
+    #[track_caller]
+    fn set_up(&self, line: &str) -> String {
+        let said = self.terminal.type_in(self.laptop(), line, until(SET_UP_WITHIN));
+        assert_eq!(said.code, Some(0), "{line}\n{}", said.text);
+        said.text
+    }
+
+    /// Does the operator's own work on a new machine.
+    fn hand_over(&self, server: &Server) {
+        if self.setup.front == Front::Haproxy && self.is_balancer(&server.name) {
+            server.output("systemctl enable --now haproxy");
+        }
+    }
+
+    /// Does the operator's own work on a machine that baton has set up.
+    pub fn let_users_in(&self, name: &str) {
+        if self.setup.front == Front::Haproxy && self.is_balancer(name) {
+            self.lab[name].output(FRONTEND);
+        }
+    }
+
+    /// Does the operator's own work for the balancer, and returns its options of `baton group create`.
+    fn prepare_front(&self) -> String {
+        let balancers = format!("--balancer {}", self.setup.balancers.join(","));
+        let options = match self.setup.front {
+            Front::Nginx | Front::Haproxy => balancers,
+            Front::Domain => {
+                self.set_up(CERTIFICATE);
+                self.laptop()
+                    .output("cat /home/ann/chain.pem >>/etc/ssl/certs/ca-certificates.crt");
+                self.lead_domain();
+                format!("{balancers} --domain {DOMAIN} --certificate $HOME/chain.pem,$HOME/key.pem")
+            }
+            Front::Behind => {
+                let lines = self.machines().map(|it| {
+                    format!(" server {} {}:80 check inter 1s fall 2\n", it.name, it.address)
+                });
+                self.laptop().put_file(
+                    "/etc/haproxy/haproxy.cfg",
+                    OUTER_BALANCER.to_owned() + &String::from_iter(lines),
+                );
+                self.laptop().output("systemctl start haproxy");
+                format!("--behind {}", self.laptop().address)
+            }
+        };
+        if !project::is_closed_by_lines(&self.setup) {
+            return options;
+        }
+        self.set_up("mkdir -p ~/lines/domain && echo 'location ^~ /private/ { return 403; }' >~/lines/domain/own.conf");
+        options + " --lines $HOME/lines"
+    }
+
+    fn lead_domain(&self) {
+        self.lab.lead(DOMAIN, &Vec::from_iter(self.setup.balancers.iter().map(String::as_str)));
+    }
+
+    pub fn entrance(&self) -> Entrance {
+        let has_tls = self.setup.front == Front::Domain;
+        let at =
+            |server: &Server| SocketAddr::from((server.address, if has_tls { 443 } else { 80 }));
+        let addresses = match self.setup.front {
+            Front::Behind => vec![at(self.laptop())],
+            _ => self.setup.balancers.iter().map(|name| at(&self.lab[name])).collect(),
+        };
+        Entrance {
+            addresses,
+            certificate: has_tls.then(|| self.laptop().output("cat /home/ann/chain.pem")),
+        }
+    }
+
+    pub fn laptop(&self) -> &Server {
+        &self.lab[LAPTOP]
+    }
+
+    /// Returns all machines but the laptop.
+    pub fn machines(&self) -> impl Iterator<Item = &Server> {
+        self.lab.servers().iter().filter(|it| it.name != LAPTOP)
+    }
+
+    pub fn is_balancer(&self, name: &str) -> bool {
+        self.setup.balancers.iter().any(|it| it == name)
+    }
+
+    pub fn next_number(&self) -> u32 {
+        self.counter.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Writes a new release into a directory of its own. Returns its name, and the command that deploys it.
+    pub fn write_release(&self, flaw: Option<Flaw>) -> (String, String) {
+        let release =
+            format!("v{}{}", self.next_number(), if flaw.is_some() { "-bad" } else { "" });
+        for (path, text) in project::files(&self.setup, &release, flaw) {
+            self.laptop().put_file(&format!("{PROJECT}/{release}/{path}"), text);
+        }
+        let copy = if self.setup.kind == Kind::Docker { "cp /bin/busybox ." } else { "true" };
+        self.laptop().output(&format!("cd {PROJECT}/{release} && {copy} && chown -R ann: ."));
+        let command = format!("cd {release} && baton deploy -g web --version {release}");
+        (release, command)
+    }
+
+    /// Runs a command that only looks.
+    pub fn show(&self, line: &str) -> Said {
+        self.terminal.run(self.laptop(), line, until(SHOWN_WITHIN))
+    }
+
+    /// Returns the JSON of a command that only looks; null if there is none.
+    pub fn json(&self, words: &str) -> Value {
+        serde_json::from_str(&self.show(&format!("baton {words} -o json 2>/dev/null")).text)
+            .unwrap_or_default()
+    }
+
+    pub fn has_fault(&self) -> bool {
+        !self.faults.lock().unwrap().is_empty()
+    }
+
+    pub fn is_broken(&self, name: &str) -> bool {
+        self.faults.lock().unwrap().iter().any(|(_, broken)| broken == name)
+    }
+
+    pub fn cause(&self, fault: Fault, server: &Server) {
+        self.terminal.record(&format!("# {fault:?} on {}", server.name));
+        self.faults.lock().unwrap().push((fault, server.name.clone()));
+        match fault {
+            Fault::PowerCut | Fault::Loss => server.cut_power(),
+            Fault::CutNetwork => server.cut_network(),
+            Fault::FullDisk => server.fill_disk(),
+            Fault::StoppedBalancer => _ = server.output("systemctl stop nginx haproxy"),
+        }
+    }
+
+    /// Ends all faults, and returns the servers that are lost. Each has a new machine.
+    pub fn mend(&self) -> Vec<String> {
+        let faults = std::mem::take(&mut *self.faults.lock().unwrap());
+        for (fault, name) in &faults {
+            self.terminal.record(&format!("# end of {fault:?} on {name}"));
+            match fault {
+                Fault::PowerCut => self.lab[name].power_on(),
+                Fault::Loss => self.renew(name),
+                Fault::CutNetwork => self.lab[name].restore_network(),
+                Fault::FullDisk => self.lab[name].free_disk(),
+                Fault::StoppedBalancer => {}
+            }
+        }
+        faults
+            .into_iter()
+            .filter(|(fault, _)| *fault == Fault::Loss)
+            .map(|(_, name)| name)
+            .collect()
+    }
+
+    /// Deletes a machine, and starts a new one with its name and its address.
+    pub fn renew(&self, name: &str) {
+        self.terminal.record(&format!("# {name} is a new machine"));
+        if self.lab[name].is_on() {
+            self.lab[name].cut_power();
+        }
+        self.lab.wipe(name);
+        self.lab.let_laptop_in(&self.lab[name]);
+        self.hand_over(&self.lab[name]);
+        if self.setup.front == Front::Domain {
+            self.lead_domain();
+        }
+    }
+
+    /// Writes the journal of each machine that is on into a directory, with the errors of its nginx.
+    pub fn keep_journals(&self, directory: &Path) {
+        for server in self.machines() {
+            let journal = server.shell(
+                "journalctl --no-hostname -o short-precise; tail -n 200 /var/log/nginx/error.log",
+            );
+            std::fs::write(directory.join(format!("{}.journal", server.name)), journal.stdout)
+                .unwrap();
+        }
+    }
+}

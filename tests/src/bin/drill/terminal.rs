@@ -1,0 +1,148 @@
+//! Operator's terminal on the laptop, and the transcript of a drill.
+
+use std::fs::File;
+use std::io::{Read as _, Seek as _, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use baton_tests::lab::Server;
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+
+use crate::project::SECRET;
+
+/// Time in which a command ends after Ctrl-C. Then it is killed.
+const STOPS_WITHIN: Duration = Duration::from_secs(10);
+
+/// Result of a command.
+#[derive(Clone, Debug, Default)]
+pub struct Said {
+    /// Missing if the operator has ended the command.
+    pub code: Option<i32>,
+    /// Standard output and standard error.
+    pub text: String,
+}
+
+pub struct Terminal {
+    began: Instant,
+    transcript: File,
+    commands: Mutex<Vec<String>>,
+    /// First command whose output had the value of a variable.
+    leak: Mutex<Option<String>>,
+}
+
+impl Terminal {
+    pub fn open(transcript: &Path) -> Self {
+        let (commands, leak) = Default::default();
+        Self {
+            began: Instant::now(),
+            transcript: File::create(transcript).unwrap(),
+            commands,
+            leak,
+        }
+    }
+
+    /// Returns the seconds of the transcript at a moment.
+    pub fn seconds(&self, at: Instant) -> f32 {
+        at.saturating_duration_since(self.began).as_secs_f32()
+    }
+
+    /// Writes a text to the transcript.
+    pub fn note(&self, text: &str) {
+        let line = format!("[{:.1}] {}\n", self.seconds(Instant::now()), text.trim_end());
+        (&self.transcript).write_all(line.as_bytes()).unwrap();
+    }
+
+    /// Writes a line to the transcript, and to the short list that a failure prints.
+    pub fn record(&self, line: &str) {
+        self.note(line);
+        self.commands.lock().unwrap().push(line.to_owned());
+    }
+
+    pub fn commands(&self) -> String {
+        self.commands.lock().unwrap().join("\n")
+    }
+
+    pub fn leak(&self) -> Option<String> {
+        self.leak.lock().unwrap().clone()
+    }
+
+    /// Notes it if the output of a command has the value of a variable.
+    pub fn inspect(&self, line: &str, output: &str) {
+        if let Some(quote) = output.lines().find(|it| it.contains(SECRET)) {
+            self.leak.lock().unwrap().get_or_insert(format!("`{line}` shows: {quote}"));
+        }
+    }
+
+    /// Runs a command and records it. `stop` gets its age, and says which signal ends it.
+    pub fn type_in(
+        &self,
+        laptop: &Server,
+        line: &str,
+        stop: impl Fn(Duration) -> Option<Signal>,
+    ) -> Said {
+        self.record(&format!("laptop$ {line}"));
+        let said = self.run(laptop, line, stop);
+        let end =
+            said.code.map_or("was interrupted".to_owned(), |code| format!("ends with {code}"));
+        self.note(&format!("{line} {end}:\n{}", said.text));
+        if said.code != Some(0) {
+            self.commands.lock().unwrap().push(format!("# {line} {end}"));
+        }
+        said
+    }
+
+    /// Runs a command that only looks, without a record.
+    pub fn run(
+        &self,
+        laptop: &Server,
+        line: &str,
+        stop: impl Fn(Duration) -> Option<Signal>,
+    ) -> Said {
+        // A file and no pipe, because a master connection of ssh may outlast the command.
+        let (mut output, typing) = (tempfile::tempfile().unwrap(), laptop.typing(line));
+        // A shell starts its background jobs with Ctrl-C ignored.
+        let mut command = Command::new("env");
+        command
+            .arg("--default-signal=INT")
+            .arg(typing.get_program())
+            .args(typing.get_args())
+            .process_group(0);
+        command
+            .stdin(Stdio::null())
+            .stdout(output.try_clone().unwrap())
+            .stderr(output.try_clone().unwrap());
+        let (mut child, began) = (command.spawn().unwrap(), Instant::now());
+        let group = Pid::from_child(&child);
+        let code = loop {
+            std::thread::sleep(Duration::from_millis(50));
+            if let Some(status) = child.try_wait().unwrap() {
+                break status.code();
+            }
+            let Some(signal) = stop(began.elapsed()) else { continue };
+            let signalled = Instant::now();
+            let _ = kill_process_group(group, signal);
+            while child.try_wait().unwrap().is_none() || test_kill_process_group(group).is_ok() {
+                if signalled.elapsed() > STOPS_WITHIN {
+                    let _ = kill_process_group(group, Signal::KILL);
+                    break;
+                }
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            child.wait().unwrap();
+            break None;
+        };
+        let mut bytes = Vec::new();
+        output.rewind().and_then(|()| output.read_to_end(&mut bytes)).unwrap();
+        let text = String::from_utf8_lossy(&bytes).into_owned();
+        self.inspect(line, &text);
+        Said { code, text }
+    }
+}
+
+/// Returns the rule that presses Ctrl-C at an age.
+pub fn until(limit: Duration) -> impl Fn(Duration) -> Option<Signal> {
+    move |age| (age > limit).then_some(Signal::INT)
+}

@@ -1,0 +1,191 @@
+//! Users of the drill's shop, who browse, order, and try a closed path all the time.
+
+use std::io::{self, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use baton_users::http::{Answer, exchange, is_closed};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use crate::project::CLOSED_PATH;
+
+pub const DOMAIN: &str = "shop.example";
+
+/// Number of users. The first one opens a new connection for each request.
+const USERS: usize = 3;
+
+/// Pause after each round of a user, and the rounds after which he ends in any case: those of an hour.
+const PAUSE: Duration = Duration::from_millis(500);
+const ROUNDS_MAX: usize = 7_200;
+
+/// Time after which a user tries the next address of the site, and that after which he gives a request up.
+const CONNECTED_WITHIN: Duration = Duration::from_secs(2);
+const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    Page,
+    StyleSheet,
+    Order,
+    Trespass,
+}
+
+/// Request that has ended.
+#[derive(Clone, Debug)]
+pub struct Visit {
+    pub purpose: Purpose,
+    pub path: String,
+    pub began: Instant,
+    pub ended: Instant,
+    /// Missing if there was no whole answer.
+    pub status: Option<u16>,
+    /// Body of the answer, or why there is none.
+    pub text: String,
+}
+
+impl Visit {
+    pub fn has_failed(&self) -> bool {
+        self.purpose != Purpose::Trespass && self.status != Some(200)
+    }
+
+    /// Returns the value of a word such as `release=v3` in the answer.
+    pub fn fact(&self, name: &str) -> Option<&str> {
+        self.text.split_once(&format!("{name}="))?.1.split([' ', '>']).next()
+    }
+}
+
+/// Addresses of the site, and its certificate if it has HTTPS.
+#[derive(Clone)]
+pub struct Entrance {
+    pub addresses: Vec<SocketAddr>,
+    pub certificate: Option<String>,
+}
+
+/// Users who come until this value is dropped.
+pub struct Users(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    visits: Mutex<Vec<Visit>>,
+    is_over: AtomicBool,
+}
+
+impl Users {
+    pub fn start(entrance: &Entrance, do_order: bool) -> Self {
+        let shared = Arc::new(Shared::default());
+        for number in 0..USERS {
+            let mut addresses = entrance.addresses.clone();
+            addresses.rotate_left(number % entrance.addresses.len());
+            let tls = entrance.certificate.as_deref().map(trust);
+            let user = User { number, addresses, tls, kept: None, shared: Arc::clone(&shared) };
+            std::thread::spawn(move || user.browse(do_order));
+        }
+        Self(shared)
+    }
+
+    /// Returns the requests that have ended since then, in the order of their ends.
+    pub fn since(&self, then: Instant) -> Vec<Visit> {
+        let visits = self.0.visits.lock().unwrap();
+        visits[visits.partition_point(|visit| visit.ended < then)..].to_vec()
+    }
+}
+
+impl Drop for Users {
+    fn drop(&mut self) {
+        self.0.is_over.store(true, Relaxed);
+    }
+}
+
+fn trust(certificate: &str) -> Arc<ClientConfig> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()).unwrap();
+    let builder =
+        ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    builder
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth()
+        .into()
+}
+
+trait Stream: Read + Write + Send {}
+impl<T: Read + Write + Send> Stream for T {}
+
+struct User {
+    number: usize,
+    addresses: Vec<SocketAddr>,
+    tls: Option<Arc<ClientConfig>>,
+    kept: Option<BufReader<Box<dyn Stream>>>,
+    shared: Arc<Shared>,
+}
+
+impl User {
+    fn browse(mut self, do_order: bool) {
+        for round in 0..ROUNDS_MAX {
+            if self.shared.is_over.load(Relaxed) {
+                return;
+            }
+            if let Some(style) = self.visit(Purpose::Page, "/".to_owned()).fact("href") {
+                self.visit(Purpose::StyleSheet, style.to_owned());
+            }
+            if do_order {
+                self.visit(
+                    Purpose::Order,
+                    format!("/cgi-bin/order?order-{}-{round}.", self.number),
+                );
+            }
+            if round % USERS == self.number {
+                self.visit(Purpose::Trespass, CLOSED_PATH.to_owned());
+            }
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    fn visit(&mut self, purpose: Purpose, path: String) -> Visit {
+        let method = if purpose == Purpose::Order { "POST" } else { "GET" };
+        let request =
+            format!("{method} {path} HTTP/1.1\r\nhost: {DOMAIN}\r\ncontent-length: 0\r\n\r\n");
+        let (began, was_kept) = (Instant::now(), self.kept.is_some());
+        let answer = match self.send(&request) {
+            // As a browser does if the server has closed an idle connection.
+            Err(error) if was_kept && is_closed(&error) => self.send(&request),
+            answer => answer,
+        };
+        let (status, text) = match answer {
+            Ok(answer) => (Some(answer.status), String::from_utf8_lossy(&answer.body).into_owned()),
+            Err(error) => (None, error.to_string()),
+        };
+        let mut visits = self.shared.visits.lock().unwrap();
+        let visit = Visit { purpose, path, began, ended: Instant::now(), status, text };
+        visits.push(visit.clone());
+        visit
+    }
+
+    fn send(&mut self, request: &str) -> io::Result<Answer> {
+        let mut connection =
+            self.kept.take().map_or_else(|| self.connect().map(BufReader::new), Ok)?;
+        let answer = exchange(&mut connection, request.as_bytes())?;
+        self.kept = (self.number > 0 && !answer.closes).then_some(connection);
+        Ok(answer)
+    }
+
+    fn connect(&mut self) -> io::Result<Box<dyn Stream>> {
+        let mut stream = TcpStream::connect_timeout(&self.addresses[0], CONNECTED_WITHIN);
+        if stream.is_err() && self.addresses.len() > 1 {
+            self.addresses.rotate_left(1);
+            stream = TcpStream::connect_timeout(&self.addresses[0], CONNECTED_WITHIN);
+        }
+        let stream = stream?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(ANSWERED_WITHIN))?;
+        let Some(tls) = self.tls.clone() else { return Ok(Box::new(stream)) };
+        Ok(Box::new(StreamOwned::new(
+            ClientConnection::new(tls, DOMAIN.try_into().unwrap()).unwrap(),
+            stream,
+        )))
+    }
+}
