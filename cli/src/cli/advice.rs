@@ -66,8 +66,13 @@ fn decode(before: &str, text: &str, reader: &Reader) -> Option<(Fix, usize)> {
             let named = sentence
                 .rmatch_indices("on ")
                 .filter_map(|(at, lead)| sentence[at + lead.len()..].split([':', ',']).next());
+            // As in "lb1: its file is wrong. Run there: baton …". A machine that is to join is none of these.
+            let subjects = before
+                .rsplit(' ')
+                .filter_map(|word| word.strip_suffix(':'))
+                .filter(|_| words[1] != "join");
             Fix::decoded(words).on(named
-                .into_iter()
+                .chain(subjects)
                 .find(|name| reader.servers.contains_key(*name))
                 .unwrap_or("SERVER"))
         }
@@ -108,6 +113,10 @@ mod tests {
             (
                 "lb1 is stopped: systemctl start a.service",
                 "lb1 is stopped: ssh -t lb1 sudo systemctl start a.service",
+            ),
+            (
+                "lb1: it is wrong. Run there: baton config reload",
+                "lb1: it is wrong. Run there: baton --mesh s --ssh lb1 config reload",
             ),
             ("note: baton decides soon", "note: baton decides soon"),
         ] {

@@ -171,6 +171,9 @@ impl Relay {
     }
 }
 
+/// Time in which this process notices a signal.
+const SIGNAL_LAG: std::time::Duration = std::time::Duration::from_millis(100);
+
 /// Passes on the output of a command on a server, and waits for its end. A signal ends `ssh`, and the end of the connection then ends the command.
 pub async fn wait(server: &Remote, running: Child) -> Result<ExitStatus, Failed> {
     let (mut signals, ssh) = (Signals::catch()?, Pid::from_child(&running));
@@ -182,6 +185,12 @@ pub async fn wait(server: &Remote, running: Child) -> Result<ExitStatus, Failed>
         }
         ended = tokio::task::spawn_blocking(move || pass_on(running, &mut io::stdout(), &mut io::stderr())) => ended.map_err(Failed::error)?.map_err(Failed::error)?,
     };
+    // Ctrl-C reaches `ssh`, too, which may end before the signal is noticed here.
+    if status.code() == Some(crate::ssh::NO_CONNECTION)
+        && let Ok(signal) = tokio::time::timeout(SIGNAL_LAG, signals.next()).await
+    {
+        return Ok(ExitStatus::from_raw(signal.as_raw()));
+    }
     server.check_connection(status).map(|()| status)
 }
 

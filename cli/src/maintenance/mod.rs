@@ -13,6 +13,7 @@ use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::{MaintenanceRequest, WorkReport};
 use baton_protocol::fleet::maintenance::{MaintenanceKind, WorkState};
+use baton_protocol::fleet::policy::CapError;
 use baton_protocol::id::{MaintenanceId, NodeName};
 use baton_protocol::limits::EVIDENCE_AGE_MAX;
 use baton_protocol::released_text::UPGRADE;
@@ -36,6 +37,18 @@ pub enum Work {
     Upgrade(String),
 }
 
+impl Work {
+    /// Returns the description that the log has.
+    fn text(&self) -> String {
+        match self {
+            Self::Described(text) => text.clone(),
+            Self::Reboot => "reboot".to_owned(),
+            // The daemon that is replaced may know an upgrade only by these words.
+            Self::Upgrade(version) => format!("{UPGRADE}{version}"),
+        }
+    }
+}
+
 /// Requests maintenance of a server, by default of the one whose daemon is asked.
 pub async fn request(
     client: &Client,
@@ -43,14 +56,25 @@ pub async fn request(
     work: Work,
 ) -> Result<MaintenanceId, Failed> {
     let reboots = matches!(work, Work::Reboot);
-    let (kind, work) = match work {
-        Work::Described(text) => (MaintenanceKind::Work, text),
-        Work::Reboot => (MaintenanceKind::Work, "reboot".to_owned()),
-        // The daemon that is replaced may know an upgrade only by these words.
-        Work::Upgrade(version) => (MaintenanceKind::Upgrade, format!("{UPGRADE}{version}")),
+    let kind = if matches!(work, Work::Upgrade(_)) {
+        MaintenanceKind::Upgrade
+    } else {
+        MaintenanceKind::Work
     };
-    let request = MaintenanceRequest { node, work, kind: Some(kind), reboots, person: person() };
+    let request =
+        MaintenanceRequest { node, work: work.text(), kind: Some(kind), reboots, person: person() };
     let answer = client.maintain(&request).await;
+    if answer.as_ref().is_err_and(|failed| {
+        failed.exit == Exit::Refused && failed.message == CapError::Alone.to_string()
+    }) && let Some(server) =
+        request.node.map(|name| name.to_string()).or(client.status().await?.node)
+        && let Some(group) = sole_group(client, &server).await?
+    {
+        // The stored words advise a second port, which helps only a rollout.
+        return Err(Failed::refused(format!(
+            "{server} is the only server of {group}, so no other one can take its users. To accept that, do the work without baton, or allow it for good: baton group set {group} --allow-downtime"
+        )));
+    }
     let accepted = answer.map_err(|failed| match failed.exit {
         // The log may take the request later, when nobody waits for it any more.
         Exit::NoQuorum => Failed {
@@ -63,6 +87,18 @@ pub async fn request(
         _ => failed,
     })?;
     accepted.maintenance.ok_or_else(|| Failed::error("the daemon names no maintenance"))
+}
+
+/// Returns a group whose only server this is, and that allows no downtime. Such a server gets no permit for maintenance.
+pub async fn sole_group(client: &Client, server: &str) -> Result<Option<String>, Failed> {
+    let (nodes, mut groups) = (client.nodes().await?, client.status().await?.groups);
+    groups.retain(|group| {
+        nodes.iter().any(|node| node.name == server && node.groups.contains(&group.name))
+    });
+    groups.retain(|group| {
+        group.counted == 1 && !group.policy.as_ref().is_some_and(|policy| policy.allow_downtime)
+    });
+    Ok(groups.pop().map(|group| group.name))
 }
 
 /// Checks that all services of a server are in use after its maintenance. The permit may have closed without them.

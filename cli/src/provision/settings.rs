@@ -77,8 +77,11 @@ impl Activation {
         if !no_restart && !request.dry_run {
             check_databases(shared, group, &request).await?;
         }
-        let SettingsChanged { changed, rollout } =
-            caller.client.change_settings(&group, &request).await?;
+        let SettingsChanged { changed, rollout } = caller
+            .client
+            .change_settings(&group, &request)
+            .await
+            .map_err(|failed| failed.in_group(group))?;
         let is_removed = |name: &&String| {
             matches!(request.vars.get(*name), Some(None))
                 || matches!(request.variables.get(*name), Some(None))
@@ -279,9 +282,12 @@ pub async fn await_serving(
                 return Err(Failed { exit: Exit::Paused, message: lines.join("\n") });
             }
             let mut obstacles = view.obstacles.iter().filter(|(name, _)| names.contains(name));
-            for (name, obstacle) in obstacles.clone() {
+            for name in &names {
+                // A service that is ready may still wait for a balancer.
+                let out = view.unavailable.get(name).filter(|_| down.contains(name));
+                let cause = view.obstacles.get(name).map(|obstacle| &obstacle.cause).or(out);
                 causes
-                    .news(name, Some(&obstacle.cause))
+                    .news(name, cause.map(String::as_str))
                     .into_iter()
                     .for_each(|it| shared.tell(|| it));
             }

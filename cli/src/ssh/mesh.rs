@@ -113,6 +113,8 @@ pub enum Step {
     LetDeploy(KeyId, GroupName),
     /// Waits until all servers reach each other, and until enough of them vote. Gives the status.
     Complete,
+    /// Like `Complete`, without these servers, which were silent before.
+    CompleteWithout(Vec<String>),
     /// Gives what a group needs on this server.
     Describe(GroupName),
     /// Gives the certificate that a person has given to a group on this server, if any.
@@ -193,7 +195,8 @@ impl Step {
                     .await
                     .map(|()| Value::Null)?
             }
-            Self::Complete => json!(complete(shared).await?),
+            Self::Complete => json!(complete(shared, &[]).await?),
+            Self::CompleteWithout(silent) => json!(complete(shared, &silent).await?),
             Self::Describe(group) => {
                 json!(block_in_place(|| Model::here(&group)).map_err(Failed::refused)?)
             }
@@ -243,11 +246,12 @@ async fn stored_lines(shared: &Shared, group: &GroupName) -> Result<Option<Lines
         .map_err(|error| Failed::error(format!("{}: {error}", file.display())))
 }
 
-async fn complete(shared: &Shared) -> Result<Status, Failed> {
+async fn complete(shared: &Shared, silent: &[String]) -> Result<Status, Failed> {
     let until = Instant::now() + COMPLETE_WITHIN;
     loop {
         let seen = Observations::collect(&shared.client()).await?;
-        let findings = connections::check(&seen);
+        let mut findings = connections::check(&seen);
+        findings.retain(|finding| !finding.servers.iter().all(|server| silent.contains(server)));
         let enough_vote = seen.status.voters_to_spare > 0 || seen.status.members < 3;
         if findings.is_empty() && (enough_vote || Instant::now() >= until) {
             return Ok(seen.status);

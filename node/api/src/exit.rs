@@ -71,6 +71,15 @@ pub struct Failed {
 }
 
 impl Failed {
+    /// Fills in the group where the advice of a stored refusal leaves it open.
+    #[must_use]
+    pub fn in_group(self, group: impl std::fmt::Display) -> Self {
+        Self {
+            message: self.message.replace("group set GROUP", &format!("group set {group}")),
+            ..self
+        }
+    }
+
     /// Creates an error about wrong usage.
     pub fn refused(message: impl ToString) -> Self {
         Self { message: message.to_string(), exit: Exit::Refused }

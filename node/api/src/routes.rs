@@ -55,6 +55,20 @@ impl<Input, Answer> Route<Input, Answer> {
     fn new(method: Method, path: &'static str, summary: &'static str) -> Self {
         Self { method, path, summary, types: PhantomData }
     }
+
+    /// Returns whether a second call has no further effect, so that a client may repeat one that got no answer.
+    pub fn is_repeatable(&self) -> bool {
+        let harmless = [
+            fetch().path,
+            plan().path,
+            seed().path,
+            needs().path,
+            lines_file().path,
+            build_variables().path,
+            service_variables().path,
+        ];
+        self.method == Method::GET || harmless.contains(&self.path)
+    }
 }
 
 /// Makes a function with the [`Route`] and a method of the client from each line.

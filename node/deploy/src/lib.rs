@@ -251,5 +251,5 @@ pub async fn restart(
             .for_each(|it| caller.tell(|| format!("warning: {it}")));
     }
     let request = RestartRequest { node, person: person() };
-    caller.client.restart(&group, &request).await
+    caller.client.restart(&group, &request).await.map_err(|failed| failed.in_group(group))
 }

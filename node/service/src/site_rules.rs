@@ -66,6 +66,13 @@ impl Launcher {
         self.write_site(dir, self.rules_of(launch), former, self.balancer_addresses().await).await
     }
 
+    /// Returns whether the site may serve files of the `former` release by the rules of `launch`, which then open nothing that was closed.
+    pub(crate) fn may_serve_former(&self, launch: &Launch, former: Option<ReleaseId>) -> bool {
+        let former = former.and_then(|release| self.load(release).ok());
+        self.config.site.is_some()
+            && former.is_some_and(|former| self.rules_of(&former) == self.rules_of(launch))
+    }
+
     /// Follows what has changed since the switch.
     pub(crate) async fn keep_site(&self, dir: &Path, launch: &Launch) -> Result<(), String> {
         // Before the log is known, the rules would lack what a later release has closed.

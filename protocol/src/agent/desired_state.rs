@@ -138,7 +138,8 @@ impl DesiredState {
             may_be_down: group.policy.max_unavailable.allow_downtime
                 || (group.has_consent(fleet.level()) && group.counted().count() == 1),
             has_hooks: false,
-            mixes_files: group.members.len() > 1 && !group.has_balancer_site(),
+            mixes_files: group.members.len() > 1
+                && (!group.has_balancer_site() || group.switches_files),
             has_port: false,
             persist: Vec::new(),
             side_by_side: None,

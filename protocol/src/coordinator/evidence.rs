@@ -296,6 +296,20 @@ impl Evidence {
         group: &GroupName,
         node: NodeId,
     ) -> String {
+        let reason = self
+            .balancers_objection(now, fleet, group, node)
+            .unwrap_or_else(|| self.complaint(now, fleet, group, node));
+        text::shorten(&reason, REASON_BYTES_MAX)
+    }
+
+    /// Says why a service that is ready is not seen to get users.
+    pub(super) fn balancers_objection(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        group: &GroupName,
+        node: NodeId,
+    ) -> Option<String> {
         let service = self.service(now, fleet, group, node);
         let is_ready =
             service.is_some_and(|it| it.condition.is_available()) && !fleet.is_in_maintenance(node);
@@ -305,9 +319,7 @@ impl Evidence {
                 .or_else(|| self.own_nginx_unread(now, fleet, group, node))
                 .or_else(unread)
         });
-        let refusal = refusal.flatten();
-        let reason = refusal.unwrap_or_else(|| self.complaint(now, fleet, group, node));
-        text::shorten(&reason, REASON_BYTES_MAX)
+        refusal.flatten()
     }
 
     /// Describes why the service of `node` in `group` is not available, regardless of any maintenance.

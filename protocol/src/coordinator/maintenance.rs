@@ -160,6 +160,9 @@ fn absence(
     }
     match fleet.permit_in(group, node).filter(|permit| permit.step().is_some()) {
         Some(permit) => format!("{name} holds permit {} ({complaint})", permit.id),
-        None => format!("{name} is {complaint}"),
+        None => match evidence.balancers_objection(now, fleet, group, node) {
+            Some(objection) => format!("{name} is {complaint}, but {objection}"),
+            None => format!("{name} is {complaint}"),
+        },
     }
 }

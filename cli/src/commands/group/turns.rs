@@ -140,7 +140,7 @@ async fn adjusted(
     group: &GroupName,
     silent: &BTreeSet<NodeName>,
 ) -> Result<Preview, Failed> {
-    let began = Instant::now();
+    let (began, mut is_told) = (Instant::now(), false);
     loop {
         let is_late = began.elapsed() > ADJUSTED_WITHIN;
         let obstacle = match work_left(shared, group).await {
@@ -148,18 +148,24 @@ async fn adjusted(
                 // The restart itself names a lasting obstacle.
                 let plan = planned(&shared.client(), group, None).await;
                 let is_alone = view_of(shared, group).await.is_ok_and(|view| view.limit.is_none());
-                if is_late || is_alone || plan.is_ok_and(|plan| plan.blocked.is_none()) {
-                    return Ok(left);
+                match plan.map_or_else(|failed| Some(failed.message), |plan| plan.blocked) {
+                    Some(obstacle) if !is_late && !is_alone => obstacle,
+                    _ => return Ok(left),
                 }
-                String::new()
             }
             Ok(left) => {
-                format!("on {}, see: journalctl -u baton", listed(left.adjusts.union(&left.silent)))
+                format!(
+                    "the change has not arrived on {}. There, see: journalctl -u baton",
+                    listed(left.adjusts.union(&left.silent))
+                )
             }
             Err(failed) => failed.message,
         };
         if is_late {
             return Err(unfinished(group, &obstacle));
+        }
+        if began.elapsed() > RELOADED_WITHIN && !std::mem::replace(&mut is_told, true) {
+            tell_line(&format!("{group} waits: {obstacle}"));
         }
         sleep(LOOK_EVERY).await;
     }

@@ -105,7 +105,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
         .iter()
         .for_each(|warning| tell_line(warning));
     let (work, timeout) = (arguments.work(), arguments.timeout);
-    let id = match arguments.resume {
+    let id = match arguments.resume || arguments.reboot {
         true => resume_or_take_permit(shared, &mut signals, &server, work, timeout).await?,
         false => take_permit(shared, &mut signals, &server, work, timeout).await?,
     };

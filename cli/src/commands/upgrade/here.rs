@@ -11,8 +11,8 @@ use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::MaintenanceId;
 use tempfile::NamedTempFile;
 
-use crate::maintenance::Work;
 use crate::maintenance::permit::{await_permit, finish, report_surely, take_permit};
+use crate::maintenance::{Work, sole_group};
 use crate::options::shared::Shared;
 use crate::package::{self, INSTALLED, Manager, Package, System};
 use crate::ssh::{Input, quoted, run_here};
@@ -46,7 +46,10 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
     let [old, previous] = ["replaced", "previous"].map(|name| kept(shared, system, name));
     let mut open = status.maintenance.iter().filter(|it| it.node == server && it.is_upgrade());
     let interrupted = open.next();
-    if interrupted.is_some() && system.manager == Manager::Dpkg {
+    // An upgrade stops no service, so it does without a permit that no cap could ever give.
+    let is_alone = interrupted.is_none() && sole_group(&shared.client(), &server).await?.is_some();
+    let was_begun = interrupted.is_some() || (is_alone && old.exists());
+    if was_begun && system.manager == Manager::Dpkg {
         // After a power cut, apt refuses to work until dpkg has run.
         run_here("dpkg --configure baton", Input::Nothing)?;
     }
@@ -55,7 +58,7 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
         !matches!(it.state, MaintenanceState::Failed | MaintenanceState::Returning)
     };
     let is_there = match is_installed(shared, package) {
-        Err(_) if interrupted.filter(holds_permit).is_some() => false, // half installed
+        Err(_) if interrupted.filter(holds_permit).is_some() || (is_alone && was_begun) => false, // half installed
         is_there => is_there?,
     };
     let id = match (is_there, interrupted) {
@@ -66,18 +69,24 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
             tell_line(&format!("{server} has this program already, and is skipped"));
             return Ok(Exit::Done);
         }
-        (true, Some(interrupted)) => interrupted.id,
+        (true, Some(interrupted)) => Some(interrupted.id),
         (false, Some(interrupted)) if holds_permit(&interrupted) => {
             if let Err(why) = install(shared, package).await {
-                return go_back(shared, (&server, interrupted.id), &old, &why).await;
+                return go_back(shared, (&server, Some(interrupted.id)), &old, &why).await;
             }
-            interrupted.id
+            Some(interrupted.id)
+        }
+        (false, _) if is_alone && was_begun => {
+            if let Err(why) = install(shared, package).await {
+                return go_back(shared, (&server, None), &old, &why).await;
+            }
+            None
         }
         (false, _) => {
             // The copy is complete before anything changes. Without a permit, it must not replace that of an earlier attempt.
             let copy = copy_installed(&shared.data_dir, system)?;
             let id = match interrupted.filter(is_usable) {
-                Some(it) => {
+                Some(it) => Some(
                     await_permit(
                         shared,
                         &mut signals,
@@ -85,11 +94,12 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
                         "nothing was installed",
                         PERMIT_WITHIN,
                     )
-                    .await?
-                }
+                    .await?,
+                ),
+                None if is_alone => check_calm(&shared.client().status().await?).map(|()| None)?,
                 None => {
                     let work = Work::Upgrade(version.to_owned());
-                    take_permit(shared, &mut signals, &server, work, PERMIT_WITHIN).await?
+                    Some(take_permit(shared, &mut signals, &server, work, PERMIT_WITHIN).await?)
                 }
             };
             // A program that is open for writing cannot run.
@@ -104,7 +114,9 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
             id
         }
     };
-    finish(shared, &mut signals, id, &server).await?;
+    if let Some(id) = id {
+        finish(shared, &mut signals, id, &server).await?;
+    }
     let which = if keep_old(shared, &server, (&old, &previous))? { "the old" } else { "this" };
     tell_line(&format!(
         "{server} runs baton {version}, and keeps {which} package as {}",
@@ -114,6 +126,21 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
     let level = shared.client().status().await?.level;
     level.and_then(|level| level.outlook()).inspect(|outlook| tell_line(outlook));
     Ok(Exit::Done)
+}
+
+/// Checks what a permit would ensure: the mesh keeps its voters, and no other work is under way.
+fn check_calm(status: &Status) -> Result<(), Failed> {
+    let moving =
+        status.groups.iter().find(|group| group.rollout.is_some_and(|state| !state.is_over()));
+    let (message, exit) = match (moving, status.maintenance.first()) {
+        (Some(group), _) => (format!("{} has a rollout", group.name), Exit::Conflict),
+        (_, Some(work)) => (format!("{} is in maintenance", work.node), Exit::Conflict),
+        _ if status.connected < status.members => {
+            ("not all servers are connected".to_owned(), Exit::Paused)
+        }
+        _ => return Ok(()),
+    };
+    Err(Failed { message: format!("nothing was installed, because {message}: baton status"), exit })
 }
 
 /// Waits for an upgrade that still runs, as in another terminal. It would look like an interrupted one, and be installed twice.
@@ -204,7 +231,7 @@ fn is_heard(status: &Status) -> bool {
 /// Installs the old package again, and ends the maintenance.
 async fn go_back(
     shared: &Shared,
-    (server, id): (&str, MaintenanceId),
+    (server, id): (&str, Option<MaintenanceId>),
     old: &Path,
     why: &str,
 ) -> Outcome {
@@ -225,6 +252,8 @@ async fn go_back(
         return Err(Failed { message, exit: Exit::RollbackIncomplete });
     }
     let _ = std::fs::remove_file(old);
-    report_surely(shared, id, WorkState::Returned, server).await?;
+    if let Some(id) = id {
+        report_surely(shared, id, WorkState::Returned, server).await?;
+    }
     Err(Failed { message: format!("{server} runs the old version"), exit: Exit::RolledBack })
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_api::view::{GroupView, Status};
+use baton_api::view::{GroupView, Status, named};
 use baton_protocol::id::NodeName;
 use baton_protocol::trust::certificate::MemberRole;
 use baton_protocol::trust::credential::{Rights, Scope};
@@ -130,11 +130,20 @@ impl Connected {
         // A laptop deploys through the first members, whichever of them answers.
         let deployers = if founder.is_some() { ENTRIES_MAX } else { 0 };
         servers.splice(..0, founder);
-        let completed = mesh.take(Step::Complete).await;
+        let mut silent = mesh.status().await?.silent.unwrap_or_default();
+        if !silent.is_empty() {
+            let own = logins(&servers)?;
+            silent.retain(|name| own.iter().all(|(own, _)| own != name));
+        }
+        // A server is often added because another one has died.
+        let complete = || {
+            if silent.is_empty() { Step::Complete } else { Step::CompleteWithout(silent.clone()) }
+        };
+        let completed = mesh.take(complete()).await;
         // Also if a server is not reached from everywhere: a person corrects that without repeating this command.
         let keyed = if gives_keys { servers.as_slice() } else { &[] };
         let status = match (give_keys(shared, mesh, keyed, deployers).await, completed) {
-            (Ok(true), _) => mesh.take(Step::Complete).await?,
+            (Ok(true), _) => mesh.take(complete()).await?,
             (Ok(false), completed) => completed?,
             // The first failure explains the second one.
             (Err(_), Err(failed)) | (Err(failed), Ok(_)) => return Err(failed),
@@ -181,6 +190,12 @@ impl Connected {
         let changed = servers.into_iter().filter(|server| server.is_changed);
         let changed = changed.map(|server| server.host.login.host).collect();
         let spare = status.to_spare();
+        let reach = match status.silent.as_deref().unwrap_or_default() {
+            [] => format!("all {} servers reach each other", status.members),
+            silent => {
+                format!("no answer from {}; the other servers reach each other", named(silent))
+            }
+        };
         let Status { mesh: name, members, voters, voters_to_spare, groups, id, .. } = status;
         let next = match groups.first() {
             Some(group) => next_step(group, &without_group(mesh, &id).await?.join(", ")),
@@ -188,8 +203,7 @@ impl Connected {
         };
         let completed = Completed { mesh: name, members, voters, voters_to_spare, changed };
         show(shared.output, &completed, |it| {
-            let (members, voters) = (it.members, it.voters.join(", "));
-            format!("all {members} servers reach each other\nvoters: {voters} ({spare})\n{next}")
+            format!("{reach}\nvoters: {} ({spare})\n{next}", it.voters.join(", "))
         });
         Ok(Exit::Done)
     }

@@ -32,6 +32,9 @@ const STARTS_WITHIN: Duration = Duration::from_secs(20);
 /// Pause between two attempts to reach a daemon that is starting.
 const CONNECT_EVERY: Duration = Duration::from_millis(100);
 
+/// Attempts at a call that is safe to repeat. A daemon starts anew whenever one of its groups changes, and drops its connections then.
+const ATTEMPTS_MAX: u32 = 3;
+
 /// Body of a request.
 type Body = BoxBody<Bytes, io::Error>;
 
@@ -66,10 +69,21 @@ impl Client {
         path: &str,
         input: &I,
     ) -> Result<A, Failed> {
-        let request = request(route.method, path, input)?;
-        match self {
-            Self::Local(socket) => read(send(socket, request).await?).await?.decode(),
-            Self::Remote(server) => server.ask(request).await?.decode(),
+        let request = || request(route.method.clone(), path, input);
+        let socket = match self {
+            Self::Local(socket) => socket,
+            Self::Remote(server) => return server.ask(request()?).await?.decode(),
+        };
+        let mut attempts = 1..if route.is_repeatable() { ATTEMPTS_MAX } else { 1 };
+        loop {
+            let (stream, request) = (connect(socket).await?, request()?);
+            let exchange = async {
+                read(begin(stream).await?.send_request(request).await.map_err(lost)?).await
+            };
+            match exchange.await {
+                Err(_) if attempts.next().is_some() => tokio::time::sleep(CONNECT_EVERY).await,
+                answer => return answer?.decode(),
+            }
         }
     }
 
@@ -166,7 +180,9 @@ impl Answer {
 
 /// Returns the error about a connection that ended too early.
 fn lost(error: hyper::Error) -> Failed {
-    Failed::error(format!("the node closed the connection before it answered: {error}"))
+    Failed::error(format!(
+        "the node closed the connection before it answered: {error}. It may have started anew. Repeat the command"
+    ))
 }
 
 fn unreachable(socket: &Path, error: &io::Error) -> Failed {
@@ -193,4 +209,35 @@ fn unreachable(socket: &Path, error: &io::Error) -> Failed {
             start_command()
         ),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+    use crate::request::ByPerson;
+
+    #[tokio::test]
+    async fn a_question_is_asked_again_if_the_daemon_drops_it_and_an_order_is_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("socket");
+        let (listener, client) =
+            (tokio::net::UnixListener::bind(&socket).unwrap(), Client::Local(socket));
+        tokio::spawn(async move {
+            for answer in [
+                "",
+                "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n[]",
+                "",
+                "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}",
+            ] {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            }
+        });
+        assert!(client.nodes().await.unwrap().is_empty());
+        let order = client.raise_level(&ByPerson { person: "dev".to_owned() }).await;
+        assert!(order.unwrap_err().message.ends_with("Repeat the command"));
+    }
 }

@@ -168,7 +168,8 @@ impl Plan {
         match traits.map(|it| it.is_files) {
             Some(true) => self.is_files = true,
             Some(false) if self.only_switches && !self.restarts.is_empty() => {
-                (self.limit, self.blocked) = (None, Some(CapError::Alone.to_string()));
+                (self.limit, self.blocked) =
+                    (None, Some(CapError::Alone.to_string().replace("GROUP", &self.group)));
             }
             Some(false) | None => {}
         }
@@ -559,7 +560,7 @@ fn obstacles(
             .filter(|_| !goes_back || fleet.level() < Level::FIFTH),
     );
     obstacles.extend(unmeasurable_gate(this, now, name, group));
-    obstacles.iter().map(with_todays_names).collect()
+    obstacles.iter().map(|text| with_todays_names(text).replace("GROUP", name.as_str())).collect()
 }
 
 /// Returns why the log would refuse the rollout now, apart from a freeze window.
@@ -613,7 +614,7 @@ fn silent(this: &Node, now: Instant, group: &Group) -> Option<String> {
     let limit = group.planned_limit(fleet.level()).ok()? as usize;
     let silent = group.counted().filter(|node| evidence.fresh(now, fleet, *node).is_none());
     let silent: Vec<_> = silent.map(|node| fleet.called(node)).collect();
-    (silent.len() >= limit).then(|| {
+    (silent.len() >= limit.max(1)).then(|| {
         let names = silent.join(", ");
         match group.switches_files {
             true => format!(

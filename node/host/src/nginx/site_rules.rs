@@ -15,6 +15,9 @@ use crate::nginx::own_lines::{BODY_LIMIT, OwnLines, Place, Setting};
 use crate::nginx::{HEAD, PAGE_FILES};
 use crate::site::{Site, include};
 
+/// Name of the link beside the views that leads to the former one, while its pages may still be loading.
+pub const FORMER_VIEW: &str = "former";
+
 /// Media types that older lists of nginx lack. Browsers refuse a module or WebAssembly with another type.
 const MEDIA_TYPES: [(&str, &str); 19] = [
     ("mjs", "text/javascript"),
@@ -182,7 +185,16 @@ impl Facts<'_> {
                 let _ = writeln!(text, "if ($baton_release = {name}) {{{lines} }}");
             }
         }
-        text += "set $baton_root $baton_site$baton_prefix;\n";
+        // A visit must see what the new release lacks. No file lies below /dev/null.
+        let _ = writeln!(
+            text,
+            "set $baton_former /dev/null;\n\
+             if ($uri ~* \"\\.({PAGE_FILES})$\") {{ set $baton_former $baton_site/../{FORMER_VIEW}; }}\n\
+             if ($http_user_agent ~ ^baton-visit) {{ set $baton_former /dev/null; }}\n\
+             if (-e $baton_site$baton_prefix$uri) {{ set $baton_former /dev/null; }}\n\
+             if (-f $baton_former$baton_prefix$uri) {{ set $baton_site $baton_former; }}\n\
+             set $baton_root $baton_site$baton_prefix;"
+        );
         if self.kind == Site::Php {
             // nginx looks for a directory's index only with these methods.
             text += "set $baton_index '';\n\

@@ -8,6 +8,7 @@
 //! /srv/.shop.baton/7.link           a spare link to it, for a way back without room
 //! /srv/.shop.baton/writable-<release>/  the paths of `writable`, for a release of files
 //! /srv/.shop.baton/current          link to the view in service, replaced in one step
+//! /srv/.shop.baton/former           link to the view before it, for some seconds after a switch
 //! /srv/.shop.baton/own              leads to the paths of `persist`, while /srv/shop is a link
 //! /srv/shop.baton-data/files/       these paths
 //! /srv/shop.baton-data/before-7/    files that have made way for a release
@@ -17,7 +18,7 @@
 //! baton deletes only what a record names, if it is unchanged, and never across a mount.
 //!
 //! * `switch`: from one view to the next; `obstacles`: what forbids that; `view`, `copy`: make the copy; `draft`: makes it ahead; `record`, `sweep`: what may be deleted
-//! * `whole`: the directory as a link; `entries`: links in the directory of a process
+//! * `whole`: the directory as a link; `former`: the files of old pages; `entries`: links in the directory of a process
 //! * `home`: the place of users' files; [`persist`], [`database`]: files that belong to the server; `writable`: caches of one release
 //! * `adopted`, `removal`: the ways back to plain files
 //! * `anchor`, `site`: directories that other users cannot swap while root writes into them; `step`: single changes; `notes`
@@ -28,6 +29,7 @@ mod copy;
 pub(crate) mod database;
 mod draft;
 mod entries;
+mod former;
 mod home;
 mod notes;
 mod obstacles;

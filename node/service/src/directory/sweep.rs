@@ -14,6 +14,7 @@ use super::record::{Content, Record, content_of, key, walk};
 use super::site::{LOCK, NEW_RECORD, Site, Urgency, View};
 use super::switch::{LINKING, VIEWS_KEPT};
 use super::{CURRENT, Directory, NEW, OWN, database, step};
+use baton_host::nginx::site_rules::FORMER_VIEW;
 use baton_host::store::tree_beside;
 
 /// Pause before each try to delete old views, in which other work gets the directory, and the number of tries.
@@ -105,7 +106,9 @@ impl Site<'_> {
     /// Keeps the changes in all views, and deletes them with their directory. `tree` is that of any release of the service.
     pub(super) fn delete_all(&self, tree: Option<&Path>) -> io::Result<()> {
         let (number, mut edited) = (self.next_number()?, BTreeSet::new());
-        [CURRENT, NEW, NEW_RECORD, LINKING].iter().try_for_each(|name| self.views.clear(name))?;
+        [CURRENT, FORMER_VIEW, NEW, NEW_RECORD, LINKING]
+            .iter()
+            .try_for_each(|name| self.views.clear(name))?;
         for view in self.list()? {
             let swept = self.sweep(view, tree, number, &mut edited);
             let done = swept.and_then(|it| it.map_or(Ok(()), |it| self.delete(view, &it)));

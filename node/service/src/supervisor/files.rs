@@ -119,9 +119,17 @@ impl<S: Supervisor> FilesSupervisor<S> {
         let due = self.dir.join(RELOAD_DUE);
         write_atomically(&due, b"").map_err(|it| it.to_string())?;
         let (launcher, directory) = (self.launcher.clone(), self.launcher.directory_for(&launch));
-        let tree = launch.tree.clone();
+        let (tree, serves_former) =
+            (launch.tree.clone(), launcher.may_serve_former(&launch, self.linked()));
         blocking(move || {
-            directory.show(release, &tree, Linking::Whole).map_err(directory.failed())?;
+            if !serves_former {
+                directory.forget_former().map_err(directory.failed())?;
+            } else if let Err(error) = directory.keep_former() {
+                tracing::warn!(group = %launcher.group, %error, "pages that are loading during the switch will lack their files");
+            }
+            let shown = directory.show(release, &tree, Linking::Whole);
+            directory.forget_former_later();
+            shown.map_err(directory.failed())?;
             // PHP opens a database for each request, so a busy site has it open at times.
             for _ in 0..SEPARATION_TRIES {
                 if launcher.separate_databases()?.is_empty() {
@@ -176,6 +184,7 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
             Some(_) if self.dir.join(RELOAD_DUE).exists() => ProcessState::Ended(None),
             Some(release) => {
                 self.note_shown(release);
+                self.launcher.directory().forget_former_later();
                 // An interrupted deployment may have moved the link, from which `baton run` takes its release.
                 if let Err(error) = self.launcher.store.set_current(&self.launcher.link(), release)
                 {

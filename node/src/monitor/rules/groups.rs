@@ -33,8 +33,8 @@ pub fn restart(group: &GroupView) -> Vec<Fix> {
     let restart = Fix::restart(&group.name);
     match group.limit.is_none() && group.members == 1 {
         true => vec![
-            restart,
-            Fix::allow_downtime(&group.name).hint("before that, to accept a short outage"),
+            Fix::allow_downtime(&group.name).hint("to accept a short outage"),
+            restart.hint("then"),
         ],
         false => vec![restart],
     }
@@ -352,6 +352,16 @@ mod tests {
         assert_eq!(with(false).verdict(), "All is well");
         assert_eq!(with(true).verdict(), "1 problem needs you");
         assert!(with(true).notices[0].text.ends_with("can fail: baton restart -g web"));
+    }
+
+    #[test]
+    fn the_only_server_is_told_to_accept_an_outage_before_its_restart() {
+        let alone = status(
+            json!({"members": 1, "limit": null, "front": {"is_https": true, "lacking_proxies": ["web1"]}}),
+        );
+        let lines = alone.problems[0].lines(&Default::default());
+        assert!(lines[0].ends_with("baton group set web --allow-downtime"), "{lines:?}");
+        assert_eq!(lines[1], "Then: baton restart -g web");
     }
 
     #[test]

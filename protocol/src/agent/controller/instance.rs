@@ -24,6 +24,8 @@ pub(super) struct Instance {
     pub(super) process: Process,
     pub(super) restart: RestartPolicy,
     pub(super) ailment: Ailment,
+    /// Cause of the last end since baton's own start of the process, after which its supervisor has started it again.
+    crash: Option<String>,
     /// Start of a series of successful probes that a rollback has accepted as proof.
     pub(super) proven_since: Option<Instant>,
     /// Names of the settings that the node has changed since the process was started.
@@ -70,6 +72,7 @@ impl Instance {
             workers: WorkerHealth::default(),
             worker_relapses: WorkerRelapses::default(),
             visitor: Visitor::default(),
+            crash: None,
         }
     }
 
@@ -78,7 +81,9 @@ impl Instance {
         let corrected = self.visitor.observe(event);
         let event = corrected.as_ref().unwrap_or(event);
         let was_running = self.process.release().is_some();
-        self.is_inherited &= !matches!(self.process, Process::Starting { .. });
+        if matches!(self.process, Process::Starting { .. }) {
+            (self.is_inherited, self.crash) = (false, None);
+        }
         self.process.observe(now, event);
         self.ailment.observe(now, event);
         match event {
@@ -92,6 +97,9 @@ impl Instance {
             }
             ServiceEvent::ForeignPort(warning) => {
                 self.foreign_port = Some(text::shorten(warning, REASON_BYTES_MAX))
+            }
+            ServiceEvent::Ending { reason } | ServiceEvent::Crashed { reason } => {
+                self.crash = Some(reason.clone())
             }
             ServiceEvent::Memory(shortage) => self.shortage = *shortage,
             ServiceEvent::HookEnded(result) => self.hook_ended(now, result),
@@ -113,6 +121,17 @@ impl Instance {
                 self.overrides = names.iter().take(OVERRIDES_MAX).cloned().collect()
             }
             _ => {}
+        }
+    }
+
+    /// Says why the process has missed its deadline. At that moment, one that crashes again and again may just have been started.
+    pub(super) fn why_late(&self) -> String {
+        match &self.crash {
+            Some(reason) if self.process.is_unseen() => format!("it does not stay up: {reason}"),
+            Some(reason) if *reason != self.process.complaint() => {
+                format!("{}. Earlier, {reason}", self.process.complaint())
+            }
+            _ => self.process.complaint(),
         }
     }
 
@@ -183,4 +202,21 @@ impl Instance {
     pub(super) fn action(&self, action: ServiceAction) -> ControllerOutput {
         ControllerOutput::Service(self.slot, action)
     }
+}
+
+#[test]
+fn a_process_that_was_just_started_again_is_late_because_of_its_crash() {
+    let (now, release) = (Instant::ZERO, ReleaseId([1; 32]));
+    let mut instance = Instance::new(Slot::First, Process::Unknown);
+    for event in [
+        ServiceEvent::Started { release },
+        ServiceEvent::Ending { reason: "code 1".to_owned() },
+        ServiceEvent::Started { release },
+    ] {
+        instance.observe(now, &event, true);
+    }
+    assert_eq!(instance.why_late(), "it does not stay up: code 1");
+    instance.process = Process::Starting { release };
+    instance.observe(now, &ServiceEvent::Started { release }, true);
+    assert_eq!(instance.why_late(), "no answer to a probe yet");
 }

@@ -65,7 +65,7 @@ impl ServiceController {
                 }
             }
             None if self.is_over(at.now, deadline, look) => {
-                self.give_up(at, self.active.process.complaint())
+                self.give_up(at, self.active.why_late())
             }
             None => {}
         }

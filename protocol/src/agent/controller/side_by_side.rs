@@ -101,8 +101,7 @@ impl ServiceController {
         }
         let has_failed =
             self.spare.restart.has_ended() || self.is_over(at.now, deadline, probe_time(spec));
-        has_failed
-            .then(|| self.spare.hook_error().unwrap_or_else(|| self.spare.process.complaint()))
+        has_failed.then(|| self.spare.hook_error().unwrap_or_else(|| self.spare.why_late()))
     }
 
     /// Returns whether anything is known that would lead the users to the other slot.

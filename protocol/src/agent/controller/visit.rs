@@ -310,7 +310,10 @@ impl ServiceController {
             && self.assignment.mixes_files
             && spec.assets.is_empty()
         {
-            verdict.warnings.splice(..0, comparison.renamed_file(tour, spec.container.is_some()));
+            verdict.warnings.splice(
+                ..0,
+                comparison.renamed_file(tour, spec.container.is_some(), spec.is_files),
+            );
         }
         if verdict.faults.is_empty() {
             let warnings = told(&verdict.warnings);

@@ -64,7 +64,7 @@ impl Comparison<'_> {
     }
 
     /// Warns of a style sheet or a script whose name has changed. While both releases serve, each lacks a file of the other's pages.
-    pub fn renamed_file(self, tour: &Tour, is_image: bool) -> Option<String> {
+    pub fn renamed_file(self, tour: &Tour, is_image: bool, is_files: bool) -> Option<String> {
         let only_in = |one: &'_ Tour, other: &Tour| {
             let is_needed = |stop: &&Stop| {
                 matches!(stop.kind, Kind::Style | Kind::Script) && stop.answer.works()
@@ -75,12 +75,20 @@ impl Comparison<'_> {
                 .find(|stop| other.find(&stop.path).is_none())
                 .cloned()
         };
-        let (before, cure) = (self.before?, "let baton write the site, with --domain");
+        let before = self.before?;
         let (_, new) = (only_in(before, tour)?, only_in(tour, before)?);
-        let assets =
-            if is_image { "" } else { "name their directory under `assets` in baton.toml, or " };
+        let (assets, site) = (
+            "name their directory under `assets` in baton.toml",
+            "let baton write the site, with --domain",
+        );
+        let cure = match (is_image, is_files) {
+            (true, _) => site.to_owned(),
+            // The balancer hears of a switch only after it.
+            (_, true) => assets.to_owned(),
+            _ => format!("{assets}, or {site}"),
+        };
         Some(format!(
-            "pages can lack their files during a rollout, because names change. To prevent that, {assets}{cure}. New is {}",
+            "pages can lack their files during a rollout, because names change. To prevent that, {cure}. New is {}",
             new.path
         ))
     }
@@ -246,9 +254,14 @@ mod tests {
     fn a_renamed_style_sheet_is_named_and_a_further_one_is_not() {
         let old = tour("/=200 /1.css=200");
         let comparison = Comparison { before: Some(&old), named: &[], has_balancer: true };
-        let warning = comparison.renamed_file(&tour("/=200 /2.css=200"), false).unwrap();
+        let warning = comparison.renamed_file(&tour("/=200 /2.css=200"), false, false).unwrap();
         assert!(warning.contains("`assets`") && warning.ends_with("/2.css"), "{warning}");
-        assert_eq!(comparison.renamed_file(&tour("/=200 /1.css=200 /2.css=200"), false), None);
+        let of_files = comparison.renamed_file(&tour("/=200 /2.css=200"), false, true).unwrap();
+        assert!(of_files.contains("`assets`") && !of_files.contains("--domain"), "{of_files}");
+        assert_eq!(
+            comparison.renamed_file(&tour("/=200 /1.css=200 /2.css=200"), false, false),
+            None
+        );
     }
 
     #[test]

@@ -14,9 +14,12 @@ const UNFIT: [&str; 8] = [
 
 /// Returns the commands in a text, in their order. It leaves out those with a word in capitals, which a person would have to replace.
 pub fn commands(text: &str) -> Vec<String> {
-    let sentences = text.lines().flat_map(|line| line.split(". ")).flat_map(|it| it.split("; "));
+    // A command follows a colon, or has a line of its own.
+    let text = text.replace("\n    ", "\n: ");
+    let sentences =
+        text.lines().flat_map(|line| line.split(". ")).flat_map(|sentence| sentence.split("; "));
     let fitting = sentences.filter(|sentence| !UNFIT.iter().any(|words| sentence.contains(words)));
-    let parts = fitting.flat_map(|sentence| sentence.trim().split(": "));
+    let parts = fitting.flat_map(|sentence| sentence.split(": ").skip(1));
     let commands = parts.filter(|part| part.starts_with("baton ") || part.starts_with("ssh "));
     let commands = commands
         .map(|part| part.split([',', '(', ')']).next().unwrap().trim_end_matches(['.', ' ']));
@@ -33,7 +36,7 @@ pub fn only_shows(command: &str) -> bool {
 
 #[test]
 fn commands_end_with_their_sentence_and_need_a_true_condition() {
-    let text = "web: the rollout is paused: a task failed. To try again: baton task again -g web. For details: baton rollout show\n    \
+    let text = "web: the rollout is paused: a task failed. baton waits. To try again: baton task again -g web. For details: baton rollout show\n    \
                 if web1 is lost for good: baton recover\n    for a new machine: baton server replace web1 USER@HOST\n    ssh -t dev@lb1 sudo systemctl start nginx";
     assert_eq!(
         commands(text),

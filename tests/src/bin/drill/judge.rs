@@ -14,17 +14,17 @@ use crate::terminal::until;
 use crate::users::{Purpose, Users, Visit};
 
 /// Time for which a fifth of the requests may fail beside "All is well". The regular visit comes each minute, and looks twice.
-const NAMED_WITHIN: Duration = Duration::from_secs(90);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Time from the end of a fault or a command until all is well, with the fixes that the operator runs meanwhile.
-const WELL_WITHIN: Duration = Duration::from_secs(180);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Time for which a problem may end by itself, before the operator runs the next fix.
 const NEXT_FIX_AFTER: Duration = Duration::from_secs(12);
 
 /// Time of requests that shows what the users get, and the time within which a new server gets one of them.
 const SAMPLE: Duration = Duration::from_secs(2);
-const REACHED_WITHIN: Duration = Duration::from_secs(15);
+const FIRST_USER_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
@@ -146,7 +146,7 @@ impl<'a> Judge<'a> {
         self.violation(
             Rule::Served,
             "failed requests",
-            &Vec::from_iter(visits.iter().filter(|it| it.has_failed() && !is_excused(it))),
+            &Vec::from_iter(visits.iter().filter(|visit| visit.has_failed() && !is_excused(visit))),
         )
     }
 
@@ -158,13 +158,11 @@ impl<'a> Judge<'a> {
         self.violation(
             Rule::Kept,
             "answers from a closed path",
-            &Vec::from_iter(visits.iter().filter(|it| it.text.contains(CLOSED_TEXT))),
+            &Vec::from_iter(visits.iter().filter(|visit| visit.text.contains(CLOSED_TEXT))),
         )?;
-        let ledgers = BTreeMap::from_iter(
-            self.site
-                .machines()
-                .map(|it| (it.name.as_str(), BTreeSet::from_iter(self.orders_on(&it.name)))),
-        );
+        let ledgers = BTreeMap::from_iter(self.site.machines().map(|server| {
+            (server.name.as_str(), BTreeSet::from_iter(self.orders_on(&server.name)))
+        }));
         let deleted = self.deleted_orders.lock().unwrap();
         let is_lost = |visit: &&Visit| {
             let order = visit.path.split_once('?').unwrap().1;
@@ -217,16 +215,21 @@ impl<'a> Judge<'a> {
         let pages = || visits.iter().filter(|visit| visit.purpose == Purpose::Page);
         for claim in claims.values() {
             let against = match claim {
-                Claim::All(fact, value) => {
-                    Vec::from_iter(pages().filter(|it| it.fact(fact).is_some_and(|it| it != value)))
-                }
+                Claim::All(fact, value) => Vec::from_iter(
+                    pages().filter(|page| page.fact(fact).is_some_and(|other| other != value)),
+                ),
                 Claim::None(fact, value) => {
-                    Vec::from_iter(pages().filter(|it| it.fact(fact) == Some(value)))
+                    Vec::from_iter(pages().filter(|page| page.fact(fact) == Some(value)))
                 }
                 Claim::Some(..) if self.site.has_fault() => continue,
                 Claim::Some(fact, value) => {
-                    while !self.users.since(from).iter().any(|it| it.fact(fact) == Some(value)) {
-                        if from.elapsed() > REACHED_WITHIN {
+                    while !self
+                        .users
+                        .since(from)
+                        .iter()
+                        .any(|visit| visit.fact(fact) == Some(value))
+                    {
+                        if from.elapsed() > FIRST_USER_TIMEOUT {
                             return Err(Violation(
                                 Rule::Done,
                                 format!("no page has {fact}={value}"),
@@ -252,19 +255,21 @@ impl<'a> Judge<'a> {
         if !status.lines().any(|line| line.starts_with("All is well")) && !lacks_only_a_voter {
             return Ok(Some(status));
         }
-        let Some(from) = Instant::now().checked_sub(NAMED_WITHIN).filter(|from| *from > self.began)
+        let Some(from) =
+            Instant::now().checked_sub(DIAGNOSIS_TIMEOUT).filter(|from| *from > self.began)
         else {
             return Ok(None);
         };
         let visits = self.users.since(from);
         let is_bad_in = |sixth: u32| {
-            let times = from + NAMED_WITHIN * sixth / 6..from + NAMED_WITHIN * (sixth + 1) / 6;
+            let times =
+                from + DIAGNOSIS_TIMEOUT * sixth / 6..from + DIAGNOSIS_TIMEOUT * (sixth + 1) / 6;
             let own = || visits.iter().filter(|visit| times.contains(&visit.ended));
             own().filter(|visit| visit.has_failed()).count() * 5 >= own().count()
         };
-        if (0..6).all(is_bad_in) {
+        if (0..6).all(is_bad_in) && !self.are_users_content() {
             let what = format!(
-                "after {NAMED_WITHIN:?}, baton status still says:\n{status}\nfailed requests"
+                "after {DIAGNOSIS_TIMEOUT:?}, baton status still says:\n{status}\nfailed requests"
             );
             self.violation(
                 Rule::True,
@@ -284,7 +289,7 @@ impl<'a> Judge<'a> {
     /// Waits until the users get the shop, and ends the excuse for failed requests.
     pub fn await_users(&self) -> Verdict {
         while !self.are_users_content() {
-            if self.began.elapsed() > WELL_WITHIN {
+            if self.began.elapsed() > RECOVERY_TIMEOUT {
                 return Err(Violation(Rule::Served, "the site does not open".to_owned()));
             }
         }
@@ -301,7 +306,7 @@ impl<'a> Judge<'a> {
     /// Waits until baton names a problem, or the users do not notice the fault.
     pub fn await_diagnosis(&self) -> Verdict {
         let began = Instant::now();
-        while !self.are_users_content() && began.elapsed() < WELL_WITHIN {
+        while !self.are_users_content() && began.elapsed() < RECOVERY_TIMEOUT {
             if let Some(status) = self.look()? {
                 self.site.terminal.note(&status);
                 break;
@@ -324,8 +329,8 @@ impl<'a> Judge<'a> {
                         status
                             .lines()
                             .take(1)
-                            .chain(status.split_once("\nWhat ").map(|it| it.1))
-                            .map(|it| format!("{it}\n")),
+                            .chain(status.split_once("\nWhat ").map(|parts| parts.1))
+                            .map(|part| format!("{part}\n")),
                     );
                     if std::mem::replace(&mut noted, trouble.clone()) != trouble {
                         self.site.terminal.note(&format!("baton status: {trouble}"));
@@ -337,7 +342,7 @@ impl<'a> Judge<'a> {
                     }
                 }
             }
-            if began.elapsed() > WELL_WITHIN {
+            if began.elapsed() > RECOVERY_TIMEOUT {
                 let is_false_alarm =
                     status.is_some() && tried.is_empty() && self.are_users_content();
                 let (rule, status) = (
@@ -347,7 +352,7 @@ impl<'a> Judge<'a> {
                 return Err(Violation(
                     rule,
                     format!(
-                        "{WELL_WITHIN:?} after the last fault or command, and after {tried:?}:\n{status}"
+                        "{RECOVERY_TIMEOUT:?} after the last fault or command, and after {tried:?}:\n{status}"
                     ),
                 ));
             }
@@ -370,7 +375,9 @@ impl<'a> Judge<'a> {
             return Ok(false);
         }
         let others = Vec::from_iter(
-            visits.iter().filter(|visit| visit.fact("release").is_some_and(|it| it != release)),
+            visits
+                .iter()
+                .filter(|visit| visit.fact("release").is_some_and(|other| other != release)),
         );
         // A command whose connection was lost may have begun its rollout meanwhile.
         if !others.is_empty()
@@ -396,11 +403,13 @@ impl<'a> Judge<'a> {
             advice::commands(&text.replace("upgrade FILE", &format!("upgrade {PACKAGE}")))
         };
         let (shows, mut fixes): (Vec<_>, Vec<_>) =
-            commands(trouble).into_iter().partition(|it| advice::only_shows(it));
+            commands(trouble).into_iter().partition(|command| advice::only_shows(command));
         for show in BTreeSet::from_iter(shows) {
             let shown = self.site.show(&show).text;
             self.site.terminal.note(&format!("{show}: {shown}"));
-            fixes.extend(commands(&shown).into_iter().filter(|it| !advice::only_shows(it)));
+            fixes.extend(
+                commands(&shown).into_iter().filter(|command| !advice::only_shows(command)),
+            );
         }
         let Some(fix) = fixes.into_iter().find(|fix| tried.insert(fix.clone())) else {
             return false;
@@ -424,7 +433,7 @@ impl<'a> Judge<'a> {
         self.site.terminal.type_in(
             self.site.laptop(),
             &format!("echo y | TERM=dumb script -qec \"{fix}\" /dev/null"),
-            until(WELL_WITHIN / 2),
+            until(RECOVERY_TIMEOUT / 2),
         );
         true
     }

@@ -79,7 +79,7 @@ fn main() -> Result<ExitCode, String> {
         |of: fn(&Counts) -> usize| results.iter().map(|(counts, _)| of(counts)).sum::<usize>();
     let failed = results.iter().filter(|(_, has_passed)| !has_passed).count();
     let (commands, faults, requests) =
-        (sum(|it| it.commands), sum(|it| it.faults), sum(|it| it.requests));
+        (sum(|counts| counts.commands), sum(|counts| counts.faults), sum(|counts| counts.requests));
     println!(
         "{failed} of {} drills failed: {commands} commands, {faults} faults, {requests} requests, in {:.0?}",
         results.len(),

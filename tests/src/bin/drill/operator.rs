@@ -43,8 +43,8 @@ pub enum Claim {
 pub struct Outcome {
     /// Facet that may have changed, with what baton has said of it.
     pub change: Option<(Facet, Option<Claim>)>,
-    /// Command that has gone wrong, if no fault and no other command was in its way.
-    pub surprise: Option<String>,
+    /// Command that has gone wrong, unless a fault or another command was in its way.
+    pub surprise: Option<Said>,
 }
 
 pub struct Operator<'a> {
@@ -70,7 +70,8 @@ impl<'a> Operator<'a> {
     pub fn members(&self) -> Vec<String> {
         let (list, mut members) = (self.site.json("server list"), self.members.lock().unwrap());
         if let Some(list) = list.as_array() {
-            *members = list.iter().map(|it| it["name"].as_str().unwrap().to_owned()).collect();
+            *members =
+                list.iter().map(|server| server["name"].as_str().unwrap().to_owned()).collect();
         }
         members.iter().cloned().collect()
     }
@@ -88,7 +89,8 @@ impl<'a> Operator<'a> {
                 outcome(
                     &said,
                     Facet::Release,
-                    word_after(&said, "goes back to ").map(|it| Claim::All("release", it)),
+                    word_after(&said, "goes back to ")
+                        .map(|release| Claim::All("release", release)),
                 )
             }
             Action::Restart => simply("baton restart -g web"),
@@ -99,12 +101,12 @@ impl<'a> Operator<'a> {
             }
             Action::MovePort => {
                 let (old, new) =
-                    if self.document()["port"] == 8000 { (8000, 9000) } else { (9000, 8000) };
+                    if self.settings()["port"] == 8000 { (8000, 9000) } else { (9000, 8000) };
                 let said = self.type_in(&format!("baton group set web --port {new} --yes"), manner);
                 outcome(&said, Facet::Port, Some(Claim::None("port", old.to_string())))
             }
             Action::ToggleSecondPort => {
-                let port = if self.document()["second_port"].is_null() { "8001" } else { "none" };
+                let port = if self.settings()["second_port"].is_null() { "8001" } else { "none" };
                 simply(&format!("baton group set web --second-port {port} --yes"))
             }
             Action::SetStrategy(Strategy::Rolling) => {
@@ -138,19 +140,25 @@ impl<'a> Operator<'a> {
                 }
                 self.work_on(working[choice % working.len()], &servers, action, manner)
             }
-            Action::Upgrade => simply(&format!("baton upgrade {PACKAGE}")),
+            Action::Upgrade => {
+                let line = format!("baton upgrade {PACKAGE}");
+                let mut said = self.type_in(&line, manner);
+                if said.code == Some(ABANDONED) {
+                    said = self.type_in(&line, Manner::Whole);
+                }
+                Outcome { change: None, surprise: refusal(&said).or(surprise(&said, &[])) }
+            }
             Action::RaiseLevel => simply("baton level raise"),
         }
     }
 
-    fn document(&self) -> serde_json::Value {
-        let shown = self.site.show("baton group show web 2>/dev/null").text;
-        toml::from_str(&shown).unwrap_or_default()
+    fn settings(&self) -> serde_json::Value {
+        self.site.json("status")["groups"][0]["settings"].clone()
     }
 
     /// Returns the servers of the group.
     fn servers(&self) -> Vec<String> {
-        serde_json::from_value(self.document()["servers"].take()).unwrap_or_default()
+        serde_json::from_value(self.settings()["servers"].clone()).unwrap_or_default()
     }
 
     fn deploy(&self, flaw: Option<Flaw>, manner: Manner) -> Outcome {
@@ -167,9 +175,7 @@ impl<'a> Operator<'a> {
         }
         outcome.surprise = match flaw {
             Some(_) => surprise(&said, &[3, 4]),
-            None => (said.code == Some(2))
-                .then(|| format!("a good release is refused:\n{}", said.text))
-                .or(outcome.surprise),
+            None => refusal(&said).or(outcome.surprise),
         };
         outcome
     }
@@ -200,7 +206,7 @@ impl<'a> Operator<'a> {
         let is_free = |name: &&String| {
             name.starts_with("web") && !servers.contains(name) && !self.site.is_broken(name)
         };
-        let Some(name) = self.site.machines().map(|it| &it.name).find(is_free) else {
+        let Some(name) = self.site.machines().map(|server| &server.name).find(is_free) else {
             return Outcome::default();
         };
         let line = match members.contains(name) {
@@ -251,8 +257,9 @@ impl<'a> Operator<'a> {
                 self.undo(&format!("baton return {name}"))
             }
             _ => {
-                let others =
-                    Vec::from_iter(servers.iter().map(String::as_str).filter(|it| *it != name));
+                let others = Vec::from_iter(
+                    servers.iter().map(String::as_str).filter(|other| *other != name),
+                );
                 let others = if others.is_empty() { "none".to_owned() } else { others.join(",") };
                 gone(&self.type_in(
                     &format!("baton group set web --servers {others} --yes --allow-removal"),
@@ -283,14 +290,14 @@ impl<'a> Operator<'a> {
     /// Types a command. If baton asks for a consent by an option, the operator repeats the command with that option.
     fn type_in(&self, line: &str, manner: Manner) -> Said {
         let said = self.type_as(line, manner);
-        if !matches!(said.code, Some(2 | 4)) {
+        if !matches!(said.code, Some(2 | 4) | None) {
             return said;
         }
         if let Some(hash) = word_after(&said, "--accept-lines ") {
             return self.type_as(&format!("{line} --accept-lines {hash}"), manner);
         }
         if said.text.contains("--allow-downtime")
-            && ["baton deploy", "baton rollback"].iter().any(|it| line.contains(it))
+            && ["baton deploy", "baton rollback"].iter().any(|words| line.contains(words))
         {
             (self.accept_failures)();
             return self.type_as(&format!("{line} --allow-downtime"), Manner::Whole);
@@ -313,13 +320,15 @@ impl<'a> Operator<'a> {
             _ => None,
         });
         match (manner, first.code) {
+            (_, None) if first.text.contains(" reboots; ") => Said { code: Some(0), ..first },
             (Manner::Abandoned(_), None) => Said { code: Some(ABANDONED), ..first },
             (Manner::Interrupted(_) | Manner::Disconnected(_), None) => match once(None) {
                 // The first command may have done the work.
                 second @ Said { code: Some(2), .. } => Said { code: Some(ABANDONED), ..second },
                 second => second,
             },
-            (Manner::Repeated, Some(0)) if !line.ends_with("leave") => match once(None) {
+            // A server that has left or reboots takes no second command.
+            (Manner::Repeated, Some(0)) if !line.starts_with("baton --ssh") => match once(None) {
                 Said { code: Some(2), .. } => first,
                 second => second,
             },
@@ -340,12 +349,14 @@ fn outcome(said: &Said, facet: Facet, claim: Option<Claim>) -> Outcome {
     }
 }
 
-fn surprise(said: &Said, expected: &[i32]) -> Option<String> {
-    match said.code {
-        Some(code) if [0, 2, ABANDONED].contains(&code) || expected.contains(&code) => None,
-        Some(code) => Some(format!("a command ends with {code}:\n{}", said.text)),
-        None => Some(format!("a command does not end:\n{}", said.text)),
-    }
+fn surprise(said: &Said, expected: &[i32]) -> Option<Said> {
+    (!said.code.is_some_and(|code| [0, 2, ABANDONED].contains(&code) || expected.contains(&code)))
+        .then(|| said.clone())
+}
+
+/// Returns the refusal of a command that must work.
+fn refusal(said: &Said) -> Option<Said> {
+    (said.code == Some(2)).then(|| said.clone())
 }
 
 fn word_after(said: &Said, words: &str) -> Option<String> {

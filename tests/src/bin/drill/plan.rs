@@ -139,7 +139,13 @@ impl Plan {
         let (setup, mut steps) = (dice.setup(), Vec::new());
         if setup.released {
             // Nobody can mend the released program, so it only sets the mesh up.
-            steps.push(Step::Do(Action::Upgrade, dice.manner()));
+            let manner = dice.manner();
+            steps.push(Step::Do(Action::Upgrade, manner));
+            if let Manner::Overlapping(_) = manner {
+                steps.extend(
+                    [Action::Deploy, Action::Upgrade].map(|action| Step::Do(action, Manner::Whole)),
+                );
+            }
         }
         let mut is_level_low = setup.released;
         while steps.len() < length {
@@ -150,6 +156,17 @@ impl Plan {
             match dice.below(4) {
                 0 => steps.extend(dice.incident()),
                 _ => steps.push(Step::Do(dice.action(), dice.manner())),
+            }
+        }
+        // The way back needs something to go back from.
+        for (back, forth) in
+            [(Action::Rollback, Action::Deploy), (Action::UndoVariable, Action::SetVariable)]
+        {
+            let first = steps.iter().position(
+                |step| matches!(step, Step::Do(action, _) if [back, forth].contains(action)),
+            );
+            if let Some(Step::Do(action, _)) = first.map(|at| &mut steps[at]) {
+                *action = forth;
             }
         }
         Self { setup, steps }

@@ -82,8 +82,10 @@ pub fn is_bad(release: &str) -> bool {
 
 /// Returns the path and the text of each file of a release.
 pub fn files(setup: &Setup, release: &str, flaw: Option<Flaw>) -> Vec<(String, String)> {
-    // Only baton's own site finds the files of another release, and an image cannot have `assets`.
-    let finds_files = matches!(setup.front, Front::Nginx | Front::Domain) && !setup.released;
+    // Only baton's own site finds the files of another release in time, and only for a process. An image cannot have `assets`.
+    let finds_files = matches!(setup.front, Front::Nginx | Front::Domain)
+        && !setup.released
+        && matches!(setup.kind, Kind::Process | Kind::Docker);
     let style = match setup.kind == Kind::Docker && !finds_files {
         true => "assets/shop.css".to_owned(),
         false => format!("assets/{release}.css"),
@@ -120,7 +122,7 @@ pub fn files(setup: &Setup, release: &str, flaw: Option<Flaw>) -> Vec<(String, S
 
     let (page, flaw) = (
         format!("<!doctype html><link rel=stylesheet href=/{style}><p>"),
-        flaw.map(|it| format!("{it:?}")).unwrap_or_default(),
+        flaw.map(|flaw| format!("{flaw:?}")).unwrap_or_default(),
     );
     let fill = |text: &str| {
         text.replace("@PAGE", &page).replace("@RELEASE", release).replace("@FLAW", &flaw)

@@ -8,7 +8,7 @@ use crate::judge::{Judge, Rule, Verdict, Violation};
 use crate::operator::{Operator, Outcome};
 use crate::plan::{Action, Fault, Front, Kind, Manner, Plan, Step, to_line};
 use crate::site::Site;
-use crate::terminal::Terminal;
+use crate::terminal::{Said, Terminal};
 use crate::users::Users;
 
 /// Interval at which the judge asks `baton status` while commands run.
@@ -126,8 +126,18 @@ impl Run<'_> {
             self.judge.await_diagnosis()?;
         } else {
             self.judge.served()?;
-            if let [Outcome { surprise: Some(surprise), .. }] = &outcomes[..] {
-                return Err(Violation(Rule::WayOut, format!("all was well, and {surprise}")));
+            // Of commands that overlap, each may have to wait, or share the fate of another. None may end in a plain error, unless its server reboots.
+            let reboots = steps.iter().any(|step| matches!(step, Step::Do(Action::Reboot(_), _)));
+            let mut surprises = outcomes.iter().filter_map(|outcome| outcome.surprise.as_ref());
+            if let Some(Said { code, text }) =
+                surprises.find(|said| outcomes.len() == 1 || (said.code == Some(1) && !reboots))
+            {
+                let end =
+                    code.map_or("does not end".to_owned(), |code| format!("ends with {code}"));
+                return Err(Violation(
+                    Rule::WayOut,
+                    format!("all was well, and a command {end}:\n{text}"),
+                ));
             }
             self.judge.settle()?;
         }

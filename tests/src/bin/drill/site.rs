@@ -18,8 +18,8 @@ use crate::terminal::{Said, Terminal, until};
 use crate::users::{DOMAIN, Entrance};
 
 /// Time after which a command of the setup, or one that only looks, is given up.
-const SET_UP_WITHIN: Duration = Duration::from_secs(300);
-const SHOWN_WITHIN: Duration = Duration::from_secs(60);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Package of the program under test on the laptop.
 pub const PACKAGE: &str = "/srv/baton.deb";
@@ -99,7 +99,7 @@ impl<'a> Site<'a> {
 
     #[track_caller]
     fn set_up(&self, line: &str) -> String {
-        let said = self.terminal.type_in(self.laptop(), line, until(SET_UP_WITHIN));
+        let said = self.terminal.type_in(self.laptop(), line, until(SETUP_TIMEOUT));
         assert_eq!(said.code, Some(0), "{line}\n{}", said.text);
         said.text
     }
@@ -131,8 +131,8 @@ impl<'a> Site<'a> {
                 format!("{balancers} --domain {DOMAIN} --certificate $HOME/chain.pem,$HOME/key.pem")
             }
             Front::Behind => {
-                let lines = self.machines().map(|it| {
-                    format!(" server {} {}:80 check inter 1s fall 2\n", it.name, it.address)
+                let lines = self.machines().map(|server| {
+                    format!(" server {} {}:80 check inter 1s fall 2\n", server.name, server.address)
                 });
                 self.laptop().put_file(
                     "/etc/haproxy/haproxy.cfg",
@@ -173,11 +173,11 @@ impl<'a> Site<'a> {
 
     /// Returns all machines but the laptop.
     pub fn machines(&self) -> impl Iterator<Item = &Server> {
-        self.lab.servers().iter().filter(|it| it.name != LAPTOP)
+        self.lab.servers().iter().filter(|server| server.name != LAPTOP)
     }
 
     pub fn is_balancer(&self, name: &str) -> bool {
-        self.setup.balancers.iter().any(|it| it == name)
+        self.setup.balancers.iter().any(|balancer| balancer == name)
     }
 
     pub fn next_number(&self) -> u32 {
@@ -199,7 +199,7 @@ impl<'a> Site<'a> {
 
     /// Runs a command that only looks.
     pub fn show(&self, line: &str) -> Said {
-        self.terminal.run(self.laptop(), line, until(SHOWN_WITHIN))
+        self.terminal.run(self.laptop(), line, until(QUERY_TIMEOUT))
     }
 
     /// Returns the JSON of a command that only looks; null if there is none.

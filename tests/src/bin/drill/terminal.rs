@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use crate::project::SECRET;
 
 /// Time in which a command ends after Ctrl-C. Then it is killed.
-const STOPS_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Result of a command.
 #[derive(Clone, Debug, Default)]
@@ -71,7 +71,7 @@ impl Terminal {
 
     /// Notes it if the output of a command has the value of a variable.
     pub fn inspect(&self, line: &str, output: &str) {
-        if let Some(quote) = output.lines().find(|it| it.contains(SECRET)) {
+        if let Some(quote) = output.lines().find(|printed| printed.contains(SECRET)) {
             self.leak.lock().unwrap().get_or_insert(format!("`{line}` shows: {quote}"));
         }
     }
@@ -125,7 +125,7 @@ impl Terminal {
             let signalled = Instant::now();
             let _ = kill_process_group(group, signal);
             while child.try_wait().unwrap().is_none() || test_kill_process_group(group).is_ok() {
-                if signalled.elapsed() > STOPS_WITHIN {
+                if signalled.elapsed() > STOP_TIMEOUT {
                     let _ = kill_process_group(group, Signal::KILL);
                     break;
                 }

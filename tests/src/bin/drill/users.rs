@@ -17,13 +17,13 @@ pub const DOMAIN: &str = "shop.example";
 /// Number of users. The first one opens a new connection for each request.
 const USERS: usize = 3;
 
-/// Pause after each round of a user, and the rounds after which he ends in any case: those of an hour.
+/// Pause after each round of a user, and the most rounds, which take at least an hour.
 const PAUSE: Duration = Duration::from_millis(500);
 const ROUNDS_MAX: usize = 7_200;
 
-/// Time after which a user tries the next address of the site, and that after which he gives a request up.
-const CONNECTED_WITHIN: Duration = Duration::from_secs(2);
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+/// Time after which a user tries the next address of the site, and the time limit for an answer.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
@@ -174,14 +174,14 @@ impl User {
     }
 
     fn connect(&mut self) -> io::Result<Box<dyn Stream>> {
-        let mut stream = TcpStream::connect_timeout(&self.addresses[0], CONNECTED_WITHIN);
+        let mut stream = TcpStream::connect_timeout(&self.addresses[0], CONNECT_TIMEOUT);
         if stream.is_err() && self.addresses.len() > 1 {
             self.addresses.rotate_left(1);
-            stream = TcpStream::connect_timeout(&self.addresses[0], CONNECTED_WITHIN);
+            stream = TcpStream::connect_timeout(&self.addresses[0], CONNECT_TIMEOUT);
         }
         let stream = stream?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(ANSWERED_WITHIN))?;
+        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
         let Some(tls) = self.tls.clone() else { return Ok(Box::new(stream)) };
         Ok(Box::new(StreamOwned::new(
             ClientConnection::new(tls, DOMAIN.try_into().unwrap()).unwrap(),

@@ -99,3 +99,29 @@ fn a_static_site_follows_the_rules_of_its_release_also_after_a_rollback_and_on_a
     deploy(web1, "root = 'dist'", 0);
     assert_eq!(statuses(lb1, "web2:8000", "/plan"), "200");
 }
+
+#[test]
+fn a_page_that_is_loading_during_a_switch_gets_its_script_and_a_closed_one_stays_closed() {
+    let Some(lab) = start(System::Usual, &["web1", "lb1"]) else { return };
+    let web1 = &lab["web1"];
+    create(&lab, "web", "--kind static --servers web1 --port 8000");
+    // Returns the status of the old script at the first sight of the new page.
+    let switch = |[old, new]: [u8; 2], rules: &str| {
+        web1.output(&format!(
+            "rm -rf site && mkdir site && echo page {new} >site/index.html && touch site/{new}.js"
+        ));
+        let user = format!(
+            "until curl -s web1:8000 | grep -qx \"page {new}\"; do sleep 0.1; done; curl -so /dev/null -w %{{http_code}} web1:8000/{old}.js"
+        );
+        std::thread::scope(|scope| {
+            let user = scope.spawn(|| web1.output(&format!("timeout 120 sh -c '{user}'")));
+            deploy(web1, rules, 0);
+            user.join().unwrap()
+        })
+    };
+    assert_eq!(switch([0, 1], ""), "404");
+    assert_eq!(switch([1, 2], ""), "200");
+    web1.wait_for("curl -s web1:8000/1.js | grep 404");
+    switch([2, 3], "closed = ['3.js']");
+    assert_eq!(switch([3, 4], ""), "404");
+}
