@@ -83,6 +83,7 @@ mod tests {
             ("{group}", "web"),
             ("{server}", "web1"),
             ("{version}", "v1"),
+            ("{port}", "8001"),
             ("{permit}", "p26.0"),
             ("{source}", "github:acme/shop#main"),
         ];

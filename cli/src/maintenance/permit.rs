@@ -45,7 +45,11 @@ pub async fn resume_or_take_permit(
     work: Work,
     timeout: Duration,
 ) -> Result<MaintenanceId, Failed> {
-    let is_same = |open: &MaintenanceView| open.node == server && work.text() == open.work;
+    let is_same = |open: &MaintenanceView| {
+        open.node == server
+            && work.text() == open.work
+            && open.reboots == matches!(work, Work::Reboot)
+    };
     match shared.client().maintenance().await?.into_iter().find(is_same) {
         Some(open) if open.state != MaintenanceState::Returning => {
             report_surely(shared, open.id, WorkState::Open, server).await?;

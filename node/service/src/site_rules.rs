@@ -69,8 +69,15 @@ impl Launcher {
     /// Returns whether the site may serve files of the `former` release by the rules of `launch`, which then open nothing that was closed.
     pub(crate) fn may_serve_former(&self, launch: &Launch, former: Option<ReleaseId>) -> bool {
         let former = former.and_then(|release| self.load(release).ok());
+        // Without a root in its rules, a PHP site takes one of these.
+        let fronts = |launch: &Launch| {
+            ["web", "webroot", "public"]
+                .map(|root| launch.tree.join(root).join("index.php").exists())
+        };
         self.config.site.is_some()
-            && former.is_some_and(|former| self.rules_of(&former) == self.rules_of(launch))
+            && former.is_some_and(|former| {
+                self.rules_of(&former) == self.rules_of(launch) && fronts(&former) == fronts(launch)
+            })
     }
 
     /// Follows what has changed since the switch.

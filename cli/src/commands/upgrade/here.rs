@@ -57,10 +57,11 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
     let is_usable = |it: &&MaintenanceView| {
         !matches!(it.state, MaintenanceState::Failed | MaintenanceState::Returning)
     };
-    let is_there = match is_installed(shared, package) {
-        Err(_) if interrupted.filter(holds_permit).is_some() || (is_alone && was_begun) => false, // half installed
-        is_there => is_there?,
-    };
+    let is_there = is_installed(shared, package);
+    // Otherwise the installed baton is whole, and a copy from an earlier upgrade may be of the version before it.
+    let is_half_installed = is_there.is_err()
+        && (interrupted.filter(holds_permit).is_some() || (is_alone && was_begun));
+    let is_there = !is_half_installed && is_there?;
     let id = match (is_there, interrupted) {
         (true, None) => {
             if old.exists() {
@@ -76,7 +77,7 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
             }
             Some(interrupted.id)
         }
-        (false, _) if is_alone && was_begun => {
+        (false, _) if is_alone && is_half_installed => {
             if let Err(why) = install(shared, package).await {
                 return go_back(shared, (&server, None), &old, &why).await;
             }
@@ -135,8 +136,8 @@ fn check_calm(status: &Status) -> Result<(), Failed> {
     let (message, exit) = match (moving, status.maintenance.first()) {
         (Some(group), _) => (format!("{} has a rollout", group.name), Exit::Conflict),
         (_, Some(work)) => (format!("{} is in maintenance", work.node), Exit::Conflict),
-        _ if status.connected < status.members => {
-            ("not all servers are connected".to_owned(), Exit::Paused)
+        _ if status.silent.as_ref().is_none_or(|silent| !silent.is_empty()) => {
+            ("not all servers answer".to_owned(), Exit::Paused)
         }
         _ => return Ok(()),
     };
@@ -244,9 +245,11 @@ async fn go_back(
         Err(failed) => Err(failed.message),
     };
     if let Err(also) = installed {
+        let next = id
+            .map(|_| format!(". When the daemon runs again: baton return {server}"))
+            .unwrap_or_default();
         let message = format!(
-            "the old package fails, too: {also}\nThe services keep running. The old package is {}. When the daemon runs \
-             again: baton return {server}",
+            "the old package fails, too: {also}\nThe services keep running. The old package is {}{next}",
             old.display()
         );
         return Err(Failed { message, exit: Exit::RollbackIncomplete });

@@ -181,7 +181,7 @@ impl Answer {
 /// Returns the error about a connection that ended too early.
 fn lost(error: hyper::Error) -> Failed {
     Failed::error(format!(
-        "the node closed the connection before it answered: {error}. It may have started anew. Repeat the command"
+        "the node closed the connection before it answered: {error}. It may have started anew. To see whether the command has taken effect: baton status"
     ))
 }
 
@@ -238,6 +238,6 @@ mod tests {
         });
         assert!(client.nodes().await.unwrap().is_empty());
         let order = client.raise_level(&ByPerson { person: "dev".to_owned() }).await;
-        assert!(order.unwrap_err().message.ends_with("Repeat the command"));
+        assert!(order.unwrap_err().message.contains("closed the connection"));
     }
 }

@@ -185,11 +185,12 @@ impl Facts<'_> {
                 let _ = writeln!(text, "if ($baton_release = {name}) {{{lines} }}");
             }
         }
-        // A visit must see what the new release lacks. No file lies below /dev/null.
+        // Only a view has that link beside it. A visit must see what the new release lacks. No file lies below /dev/null.
         let _ = writeln!(
             text,
             "set $baton_former /dev/null;\n\
              if ($uri ~* \"\\.({PAGE_FILES})$\") {{ set $baton_former $baton_site/../{FORMER_VIEW}; }}\n\
+             if ($baton_site !~ \"\\.baton/[^/]+$\") {{ set $baton_former /dev/null; }}\n\
              if ($http_user_agent ~ ^baton-visit) {{ set $baton_former /dev/null; }}\n\
              if (-e $baton_site$baton_prefix$uri) {{ set $baton_former /dev/null; }}\n\
              if (-f $baton_former$baton_prefix$uri) {{ set $baton_site $baton_former; }}\n\

@@ -28,15 +28,25 @@ pub fn check(seen: &Observations) -> Vec<Finding> {
     found
 }
 
-/// Returns the steps that restart a group. A single server first needs a consent.
+/// Returns the steps that restart a group. A single server first needs a second slot, or a consent.
 pub fn restart(group: &GroupView) -> Vec<Fix> {
-    let restart = Fix::restart(&group.name);
-    match group.limit.is_none() && group.members == 1 {
-        true => vec![
-            Fix::allow_downtime(&group.name).hint("to accept a short outage"),
+    let (name, restart) = (&group.name, Fix::restart(&group.name));
+    if group.limit.is_some() || group.members != 1 {
+        return vec![restart];
+    }
+    let consent = Fix::allow_downtime(name);
+    match group
+        .settings
+        .port
+        .and_then(|port| port.checked_add(1))
+        .filter(|_| !group.watchers.is_empty())
+    {
+        Some(port) => vec![
+            Fix::second_port(name, port).hint("to restart without an outage"),
             restart.hint("then"),
+            consent.hint("instead of a second port, to accept short outages"),
         ],
-        false => vec![restart],
+        None => vec![consent.hint("to accept a short outage"), restart.hint("then")],
     }
 }
 
@@ -355,13 +365,19 @@ mod tests {
     }
 
     #[test]
-    fn the_only_server_is_told_to_accept_an_outage_before_its_restart() {
-        let alone = status(
-            json!({"members": 1, "limit": null, "front": {"is_https": true, "lacking_proxies": ["web1"]}}),
-        );
-        let lines = alone.problems[0].lines(&Default::default());
-        assert!(lines[0].ends_with("baton group set web --allow-downtime"), "{lines:?}");
-        assert_eq!(lines[1], "Then: baton restart -g web");
+    fn the_only_server_gets_the_steps_for_its_restart_in_their_order() {
+        for (watchers, first) in
+            [(json!(["lb1"]), "--second-port 8001"), (json!([]), "--allow-downtime")]
+        {
+            let front = json!({"is_https": true, "lacking_proxies": ["web1"]});
+            let settings = baton_api::view::SettingsView { port: Some(8000), ..Default::default() };
+            let alone = status(
+                json!({"members": 1, "limit": null, "watchers": watchers, "front": front, "settings": settings}),
+            );
+            let lines = alone.problems[0].lines(&Default::default());
+            assert!(lines[0].ends_with(&format!("baton group set web {first}")), "{lines:?}");
+            assert_eq!(lines[1], "Then: baton restart -g web");
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod site;
 mod terminal;
 mod users;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -33,15 +34,15 @@ struct Arguments {
     #[arg(long, required_unless_present = "files", conflicts_with = "files")]
     seed: Option<u32>,
     /// Most seeds to take
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     seeds: u32,
-    /// Steps of each seed
+    /// Least number of steps of each seed
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(..=1000))]
     steps: u16,
     /// Labs at the same time
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=16))]
     labs: u8,
-    /// Minutes after which no further step begins
+    /// Minutes after which no further step of a seed begins. A file always runs to its end
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=45))]
     minutes: u64,
     /// Directory for the steps, the transcript and the journals of each drill
@@ -60,12 +61,20 @@ fn main() -> Result<ExitCode, String> {
     let seeded =
         seeds.map(|seed| (format!("seed-{seed}"), Plan::of_seed(seed, arguments.steps.into())));
     let written = arguments.files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
+    if BTreeSet::from_iter(written.iter().map(|(name, _)| name)).len() < written.len() {
+        return Err("two files have the same name, and would share a directory".to_owned());
+    }
     let (plans, results) = (Mutex::new(seeded.chain(written)), Mutex::new(Vec::new()));
     let (began, time) = (Instant::now(), Duration::from_secs(60 * arguments.minutes));
     let next = || plans.lock().unwrap().next();
     let in_turn = || {
         while let Some((name, plan)) = next() {
-            let result = drill(&name, &plan, &arguments.into.join(&name), began + time);
+            let result = drill(
+                &name,
+                &plan,
+                &arguments.into.join(&name),
+                arguments.seed.map(|_| began + time),
+            );
             results.lock().unwrap().push(result);
             if arguments.seed.is_some() && began.elapsed() + SEED_NEEDS > time {
                 break;
@@ -97,18 +106,19 @@ fn read(file: &Path) -> Result<(String, Plan), String> {
 }
 
 /// Runs one plan, prints its result, and returns whether it has passed.
-fn drill(name: &str, plan: &Plan, directory: &Path, deadline: Instant) -> (Counts, bool) {
+fn drill(name: &str, plan: &Plan, directory: &Path, deadline: Option<Instant>) -> (Counts, bool) {
     std::fs::create_dir_all(directory).unwrap();
     let steps = directory.join(format!("{name}.jsonl"));
     std::fs::write(&steps, plan.to_text()).unwrap();
     let (terminal, mut counts) = (Terminal::open(&directory.join("transcript")), Counts::default());
     let result = run::drill(plan, &terminal, directory, deadline, &mut counts);
-    let Counts { commands, faults, requests, failed } = counts;
+    let Counts { commands, faults, left, requests, failed } = counts;
     let summary = format!(
         "{name} {}: {commands} commands, {faults} faults, {failed} of {requests} requests failed",
         to_line(&plan.setup)
     );
     match &result {
+        Ok(()) if left > 0 => println!("{summary}: passed, without time for its last {left} steps"),
         Ok(()) => println!("{summary}: passed"),
         Err(why) => println!(
             "{summary}\n{}\n{name} {why}\nIts transcript and journals are in {}. To run it again: drill {}\n",

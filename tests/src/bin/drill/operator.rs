@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use crate::advice;
 use crate::plan::{Action, Flaw, Kind, Manner, Strategy};
 use crate::project::{FATAL, SECRET};
 use crate::site::{PACKAGE, Site};
@@ -166,7 +167,14 @@ impl<'a> Operator<'a> {
         if flaw.is_some() {
             (self.accept_failures)();
         }
-        let said = self.type_in(&line, manner);
+        let mut said = self.type_in(&line, manner);
+        if let Some(fix) = advice::commands(&said.text)
+            .first()
+            .filter(|_| said.code == Some(2) && !self.site.has_fault())
+        {
+            self.type_in(fix, Manner::Whole);
+            said = self.type_in(&line, Manner::Whole);
+        }
         let mut outcome = outcome(&said, Facet::Release, Some(Claim::All("release", release)));
         if let Some(previous) =
             word_after(&said, "rolled back to ").filter(|_| said.code == Some(3))
@@ -283,6 +291,13 @@ impl<'a> Operator<'a> {
         }
         if said.code != Some(0) {
             said = self.type_in(&line, Manner::Whole);
+        }
+        if let Some(permit) = word_after(&said, "baton rollout override ") {
+            // The command asks for this statement if the lost server has held a permit.
+            self.type_in(
+                &format!("baton rollout override {permit} --fenced --reason lost"),
+                Manner::Whole,
+            );
         }
         (said.code != Some(0)).then(|| format!("`{line}` fails twice:\n{}", said.text))
     }

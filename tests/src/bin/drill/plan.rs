@@ -1,8 +1,12 @@
 //! Setup and steps of a drill: their choice by a seed, and their file, which has one line of JSON for each.
 
+use baton_tests::lab::laptop::LAPTOP;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
+
+/// Most servers of a group. Each takes a share of the processors, and slow servers fail requests.
+const SERVERS_MAX: usize = 8;
 
 /// Kind of the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,12 +39,34 @@ pub struct Setup {
     /// Number of the group's servers, from `web1` on.
     pub servers: usize,
     pub front: Front,
-    /// A name that no server of the group has is that of a witness.
+    /// Servers of the group, or the witnesses `lb1` and `lb2`.
     pub balancers: Vec<String>,
     /// Whether the last released baton sets the mesh up.
     pub released: bool,
     /// Whether the group keeps the default of `min_healthy`. Otherwise it has 2 s, so that more steps fit into a run.
     pub default_pace: bool,
+}
+
+impl Setup {
+    /// Returns the group's servers, a spare one, and the witnesses.
+    pub fn machines(&self) -> Vec<String> {
+        let webs = (1..=self.servers + 1).map(|number| format!("web{number}"));
+        webs.chain(self.balancers.iter().filter(|name| name.starts_with("lb")).cloned()).collect()
+    }
+
+    fn check(&self) -> Result<(), String> {
+        if !(1..=SERVERS_MAX).contains(&self.servers) {
+            return Err(format!("a setup has 1 to {SERVERS_MAX} servers"));
+        }
+        let is_known = |name: &String| {
+            ["lb1", "lb2"].contains(&name.as_str())
+                || self.machines()[..self.servers].contains(name)
+        };
+        match self.balancers.is_empty() == (self.front == Front::Behind) && self.balancers.iter().all(is_known) {
+            true => Ok(()),
+            false => Err("the balancers are lb1, lb2 or servers of the group, and only the front \"behind\" has none".to_owned()),
+        }
+    }
 }
 
 /// Defect of a release.
@@ -173,9 +199,21 @@ impl Plan {
     }
 
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
-        let setup = parse_line(lines.next().ok_or("the file is empty")?)?;
-        Ok(Self { setup, steps: lines.map(parse_line).collect::<Result<_, _>>()? })
+        let mut lines = (1..)
+            .zip(text.trim_start_matches('\u{feff}').lines())
+            .filter(|(_, line)| !line.trim().is_empty());
+        let setup: Setup = parse_line(lines.next().ok_or("the file is empty")?)?;
+        setup.check()?;
+        let steps: Vec<Step> = lines.map(parse_line).collect::<Result<_, _>>()?;
+        for step in &steps {
+            if let Step::Shell(name, _) = step
+                && name != LAPTOP
+                && !setup.machines().contains(name)
+            {
+                return Err(format!("there is no machine {name}"));
+            }
+        }
+        Ok(Self { setup, steps })
     }
 
     pub fn to_text(&self) -> String {
@@ -290,4 +328,7 @@ fn a_plan_comes_back_from_its_file_and_a_wrong_line_is_named() {
     }
     let text = Plan::of_seed(1, 0).to_text() + "\n\"wait\"\n";
     assert!(Plan::parse(&text).unwrap_err().contains("unknown variant `wait`"));
+    let mut plan = Plan::of_seed(1, 0);
+    plan.setup.servers = 150;
+    assert_eq!(Plan::parse(&plan.to_text()).unwrap_err(), "a setup has 1 to 8 servers");
 }

@@ -19,6 +19,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(20);
 pub struct Counts {
     pub commands: usize,
     pub faults: usize,
+    /// Steps for which there was no time.
+    pub left: usize,
     pub requests: usize,
     pub failed: usize,
 }
@@ -28,7 +30,7 @@ pub fn drill(
     plan: &Plan,
     terminal: &Terminal,
     directory: &Path,
-    deadline: Instant,
+    deadline: Option<Instant>,
     counts: &mut Counts,
 ) -> Result<(), String> {
     let site = Site::boot(&plan.setup, terminal)?;
@@ -45,6 +47,7 @@ pub fn drill(
         };
         let verdict = run.all(&plan.steps, deadline, counts);
         (counts.requests, counts.failed) = judge.counts();
+        counts.faults = site.faults_caused();
         verdict.map_err(|violation| violation.to_string())
     });
     let result = std::panic::catch_unwind(whole)
@@ -64,7 +67,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn all(&self, steps: &[Step], deadline: Instant, counts: &mut Counts) -> Verdict {
+    fn all(&self, steps: &[Step], deadline: Option<Instant>, counts: &mut Counts) -> Verdict {
         // An outer balancer needs some checks for a new site.
         self.judge.excuse();
         self.judge.await_users()?;
@@ -74,12 +77,12 @@ impl Run<'_> {
         for together in steps.chunk_by(|step, next| {
             matches!(step, Step::Do(_, Manner::Overlapping(_))) && *next != Step::Mend
         }) {
-            if Instant::now() > deadline {
-                break;
+            if deadline.is_some_and(|deadline| Instant::now() > deadline) {
+                counts.left += together.len();
+                continue;
             }
             counts.commands +=
                 together.iter().filter(|step| matches!(step, Step::Do(..) | Step::Mend)).count();
-            counts.faults += together.iter().filter(|step| matches!(step, Step::Break(..))).count();
             match together {
                 [Step::Mend] => self.mend()?,
                 _ => self.take(together)?,
@@ -109,7 +112,11 @@ impl Run<'_> {
                     Step::Break(fault, choice) => self.cause(*fault, *choice, &members),
                     Step::Shell(name, line) => {
                         self.site.terminal.record(&format!("{name}$ {line}"));
-                        self.site.terminal.note(&self.site.lab[name].output(line));
+                        let ended = self.site.lab[name].shell(line);
+                        self.site.terminal.note(&format!(
+                            "ends with {}:\n{}{}",
+                            ended.code, ended.stdout, ended.stderr
+                        ));
                     }
                     Step::Mend => unreachable!("no step overlaps it"),
                 }
@@ -161,12 +168,16 @@ impl Run<'_> {
         let has_own_nginx =
             setup.front == Front::Behind || matches!(setup.kind, Kind::Static | Kind::Php);
         let fits = |name: &&String| {
-            let is_running = self.site.lab[name].shell("systemctl is-system-running").code <= 1;
+            // A server that reboots may not answer at all.
+            let code = self.site.lab[name].shell("systemctl is-system-running").code;
+            let is_running = matches!(code, 0 | 1) && !self.site.is_broken(name);
             is_running
                 && (fault != Fault::StoppedBalancer || has_own_nginx || self.site.is_balancer(name))
         };
         let fitting = Vec::from_iter(members.iter().filter(fits));
-        let Some(name) = fitting.get(choice % fitting.len().max(1)) else { return };
+        let Some(name) = fitting.get(choice % fitting.len().max(1)) else {
+            return self.site.terminal.record(&format!("# {fault:?} fits no machine"));
+        };
         // The loss of a majority, or of the only certificate, needs more than a new machine.
         let is_replaceable = members.len() > 2
             && !(setup.front == Front::Domain && setup.balancers == [name.as_str()]);

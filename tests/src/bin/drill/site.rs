@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use baton_tests::lab::laptop::{LAPTOP, PROJECT};
@@ -38,6 +38,7 @@ pub struct Site<'a> {
     pub terminal: &'a Terminal,
     /// Faults that last, each with its machine.
     faults: Mutex<Vec<(Fault, String)>>,
+    faults_caused: AtomicUsize,
     /// Last number that a release or a value has got.
     counter: AtomicU32,
 }
@@ -45,14 +46,12 @@ pub struct Site<'a> {
 impl<'a> Site<'a> {
     /// Boots the group's servers, a spare one, the balancers and the laptop.
     pub fn boot(setup: &Setup, terminal: &'a Terminal) -> Result<Self, String> {
-        let mut names =
-            Vec::from_iter((1..=setup.servers + 1).map(|number| format!("web{number}")));
-        names.extend(setup.balancers.iter().filter(|name| !name.starts_with("web")).cloned());
+        let names = setup.machines();
         let system = if setup.kind == Kind::Php { System::Applications } else { System::Usual };
         let lab =
             Lab::try_start(system, [LAPTOP].into_iter().chain(names.iter().map(String::as_str)))?;
-        let (faults, counter) = Default::default();
-        Ok(Self { lab, setup: setup.clone(), terminal, faults, counter })
+        let (faults, faults_caused, counter) = Default::default();
+        Ok(Self { lab, setup: setup.clone(), terminal, faults, faults_caused, counter })
     }
 
     /// Founds the mesh, and deploys the first release. Returns the recovery key.
@@ -216,7 +215,12 @@ impl<'a> Site<'a> {
         self.faults.lock().unwrap().iter().any(|(_, broken)| broken == name)
     }
 
+    pub fn faults_caused(&self) -> usize {
+        self.faults_caused.load(Relaxed)
+    }
+
     pub fn cause(&self, fault: Fault, server: &Server) {
+        self.faults_caused.fetch_add(1, Relaxed);
         self.terminal.record(&format!("# {fault:?} on {}", server.name));
         self.faults.lock().unwrap().push((fault, server.name.clone()));
         match fault {
