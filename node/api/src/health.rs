@@ -85,6 +85,9 @@ pub struct NodeHealth {
     /// Files and programs that each group needs here, and that are missing or differ.
     #[serde(default)]
     pub drift: BTreeMap<GroupName, Vec<String>>,
+    /// Static and PHP sites of this server whose nginx does not run.
+    #[serde(default)]
+    pub stopped_sites: Vec<GroupName>,
     /// Setup that the mesh does not have.
     #[serde(default)]
     pub local_setup: LocalSetup,

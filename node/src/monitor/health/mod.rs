@@ -184,11 +184,13 @@ impl SelfCheck {
         });
         let (config, groups, setup) =
             (Arc::clone(&self.config), self.all_groups.clone(), self.setup);
-        let compared =
-            tokio::task::spawn_blocking(move || (setup.drift(), setup.local(&config, &groups)));
-        let (drift, local_setup) = compared.await.unwrap_or_default();
+        let compared = tokio::task::spawn_blocking(move || {
+            (setup.drift(), setup.stopped_sites(), setup.local(&config, &groups))
+        });
+        let (drift, stopped_sites, local_setup) = compared.await.unwrap_or_default();
         let health = NodeHealth {
             drift,
+            stopped_sites,
             local_setup,
             variables: variables.await.unwrap_or_default(),
             has_open_page: self.config.monitoring.web_listen.is_some()
@@ -216,8 +218,11 @@ impl SelfCheck {
 
 fn has_stopped_follower(group: &GroupName) -> bool {
     let unit = follower_unit(group);
-    Path::new(systemd::UNITS).join(&unit).exists()
-        && !Path::new(RUNNING_UNITS).join(format!("invocation:{unit}")).is_symlink()
+    Path::new(systemd::UNITS).join(&unit).exists() && !is_running(&unit)
+}
+
+fn is_running(unit: &str) -> bool {
+    Path::new(RUNNING_UNITS).join(format!("invocation:{unit}")).is_symlink()
 }
 
 /// Returns the services of this node that are not ready.

@@ -1,6 +1,7 @@
 //! Setup of this server beside the mesh's: what its groups need and it lacks, and what only its disk has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::DirEntry;
 
 use baton_api::health::LocalSetup;
 use baton_balancer::program;
@@ -84,6 +85,14 @@ impl Setup {
         all.filter(|(_, names)| !names.is_empty()).collect()
     }
 
+    /// Returns the sites of files whose nginx does not run. Without a probe, nothing else shows that. Blocks.
+    pub(super) fn stopped_sites(&self) -> Vec<GroupName> {
+        let sites =
+            self.groups.iter().filter(|(_, wanted)| wanted.kind.is_some_and(GroupKind::is_site));
+        let sites = Vec::from_iter(sites.map(|(group, _)| group.clone()));
+        if sites.is_empty() || runs_nginx() { Vec::new() } else { sites }
+    }
+
     /// Blocks.
     pub(super) fn local(&self, config: &Config, all_groups: &[GroupName]) -> LocalSetup {
         let lines = self.groups.iter().filter_map(|(group, wanted)| {
@@ -101,6 +110,15 @@ impl Setup {
             removed_groups: self.removed.iter().cloned().collect(),
         }
     }
+}
+
+/// Looks at the processes only if systemd does not run nginx, which a person may have started in another way.
+fn runs_nginx() -> bool {
+    let is_nginx = |process: DirEntry| {
+        std::fs::read(process.path().join("comm")).is_ok_and(|name| name == b"nginx\n")
+    };
+    super::is_running("nginx.service")
+        || std::fs::read_dir("/proc").map_or(true, |processes| processes.flatten().any(is_nginx))
 }
 
 impl Wanted {

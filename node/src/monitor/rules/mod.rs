@@ -46,7 +46,8 @@ const CERTAIN: [Rule; 10] = [
 ];
 
 /// Rules that may catch a server in the middle of a change. Their findings need a second look.
-const DOUBTFUL: [Rule; 7] = [
+const DOUBTFUL: [Rule; 8] = [
+    servers::stopped_sites,
     drift::check,
     connections::check,
     servers::clocks,

@@ -6,7 +6,7 @@ use baton_protocol::id::GroupName;
 
 use super::Observations;
 use super::files::FULL_BELOW_BYTES;
-use baton_api::finding::{Finding, FindingKind};
+use baton_api::finding::{Finding, FindingKind, Severity};
 use baton_api::fix::Fix;
 use baton_api::health::{Disk, Gravity, NodeHealth, ServiceProblem, VariablesProblem};
 use baton_api::view::{Plan, ServiceState, bytes};
@@ -219,6 +219,31 @@ pub fn services(seen: &Observations) -> Vec<Finding> {
     };
     let nodes = seen.health.nodes.iter();
     nodes.flat_map(|node| node.services.iter().filter_map(|it| finding(&node.node, it))).collect()
+}
+
+/// Names servers whose nginx does not serve a group's files. On a balancer, the check of the balancer names that.
+pub fn stopped_sites(seen: &Observations) -> Vec<Finding> {
+    let stopped = seen
+        .health
+        .nodes
+        .iter()
+        .flat_map(|node| node.stopped_sites.iter().map(move |group| (&node.node, group)));
+    let findings = stopped.filter_map(|(server, group)| {
+        let view = seen.status.group(group).filter(|view| !view.watchers.contains(server))?;
+        let finding = FindingKind::Service.of_server(
+            server,
+            format!("nginx does not run, so nothing serves the files of {group}"),
+        );
+        let severity = if view.counted > 1 { Severity::Warning } else { Severity::Critical };
+        Some(Finding {
+            severity,
+            ..finding
+                .in_group(group.as_str())
+                .about("nginx")
+                .fix(Fix::start_unit("nginx").on(server))
+        })
+    });
+    findings.collect()
 }
 
 /// Returns the steps for a service that its own server has found not to be ready.

@@ -24,7 +24,9 @@ pub fn commands(text: &str) -> Vec<String> {
     let commands = commands
         .map(|part| part.split([',', '(', ')']).next().unwrap().trim_end_matches(['.', ' ']));
     let is_placeholder = |word: &str| {
-        word.len() > 2 && word.chars().all(|sign| sign.is_ascii_uppercase() || sign == '@')
+        word.rsplit('@')
+            .next()
+            .is_some_and(|end| end.len() > 2 && end.chars().all(|sign| sign.is_ascii_uppercase()))
     };
     commands.filter(|command| !command.split(' ').any(is_placeholder)).map(str::to_owned).collect()
 }

@@ -255,6 +255,10 @@ impl<'a> Judge<'a> {
         if !status.lines().any(|line| line.starts_with("All is well")) && !lacks_only_a_voter {
             return Ok(Some(status));
         }
+        // A server that the operator has left drained is no problem for baton, and must return all the same.
+        if status.contains("when the work is over: ") {
+            return Ok(Some(status));
+        }
         let Some(from) =
             Instant::now().checked_sub(DIAGNOSIS_TIMEOUT).filter(|from| *from > self.began)
         else {

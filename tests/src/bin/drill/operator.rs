@@ -340,6 +340,10 @@ impl<'a> Operator<'a> {
             (Manner::Interrupted(_) | Manner::Disconnected(_), None) => match once(None) {
                 // The first command may have done the work.
                 second @ Said { code: Some(2), .. } => Said { code: Some(ABANDONED), ..second },
+                // Below level 6, a repeated command does not follow its rollout.
+                second @ Said { code: Some(5), .. } if self.site.json("level")["mesh"] == 5 => {
+                    Said { code: Some(ABANDONED), ..second }
+                }
                 second => second,
             },
             // A server that has left or reboots takes no second command.

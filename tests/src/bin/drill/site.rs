@@ -108,6 +108,10 @@ impl<'a> Site<'a> {
         if self.setup.front == Front::Haproxy && self.is_balancer(&server.name) {
             server.output("systemctl enable --now haproxy");
         }
+        if self.setup.kind == Kind::Php {
+            // These machines also have Apache's page there, which baton takes for a person's own site.
+            server.output("rm -f /var/www/html/index.html");
+        }
     }
 
     /// Does the operator's own work on a machine that baton has set up.

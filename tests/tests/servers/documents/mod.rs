@@ -5,6 +5,7 @@ mod in_service;
 mod newcomers;
 mod sites;
 mod tools;
+mod troubles;
 
 use baton_tests::lab::Lab;
 use baton_tests::lab::laptop::LAPTOP;

@@ -67,6 +67,30 @@ fn an_upgrade_replaces_each_daemon_and_no_service() {
 }
 
 #[test]
+fn the_only_server_is_upgraded_and_its_refusals_name_its_group() {
+    let Some(lab) = Lab::start(["web1"]) else { return };
+    let web = &lab["web1"];
+    web.copy_file(&debian_package(), "/root/baton_0.6.0-1_amd64.deb");
+    repack(web, "old", OLDER);
+    web.output("apt-get install --yes ./old.deb");
+    web.put_file("/etc/baton/node.toml", "[groups.web]\nvars = { port = '8000' }\n");
+    put_shop(web, "/root/build", "v1");
+    web.put_file("/root/build/baton.toml", super::RELEASE);
+    web.output("baton init acme && baton group set web --min-healthy 1s && baton deploy ./build -g web --version v1");
+    for command in ["guard -- true", "restart -g web", "deploy ./build -g web --version v2"] {
+        let refusal = web.shell(&format!("baton {command}")).code(2).stderr;
+        assert!(refusal.contains("baton group set web --allow-downtime"), "{refusal}");
+        assert_eq!(refusal.contains("--second-port"), !command.starts_with("guard"), "{refusal}");
+    }
+
+    let (service, old) = (web.output("pgrep -f 'shop[.]js'"), programs(&lab));
+    web.output("baton upgrade baton_0.6.0-1_amd64.deb");
+    assert_ne!(programs(&lab), old);
+    web.output("baton upgrade /var/lib/baton/previous.deb");
+    assert_eq!((web.output("pgrep -f 'shop[.]js'"), programs(&lab)), (service, old));
+}
+
+#[test]
 fn five_servers_are_upgraded_under_load_and_a_broken_package_stops_at_the_first() {
     let package = debian_package();
     let Some(lab) = Lab::start(["web1", "web2", "web3", "web4", "lb1"]) else { return };

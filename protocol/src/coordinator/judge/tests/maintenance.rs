@@ -49,6 +49,24 @@ fn a_restarted_daemon_goes_on_with_its_maintenance_while_another_server_is_ill()
 }
 
 #[test]
+fn maintenance_that_waits_for_a_ready_server_names_the_balancer() {
+    let mut lead = Lead::new(4, "1");
+    lead.mesh.complete();
+    let release = lead.old();
+    (1..=4).for_each(|number| lead.says(number, Condition::Available, release));
+    let (group, incarnation) = (lead.mesh.group.clone(), Incarnation(1));
+    lead.mesh.ok(1, Command::WatchBalancer { group, on: true, incarnation });
+    lead.listed = Some(vec![1, 3, 4]);
+    lead.passes(2);
+    lead.mesh.request_maintenance(3, 1).unwrap();
+    lead.passes(2);
+    let request = lead.mesh.fleet.waiting()[&node(3)].clone();
+    let (fleet, evidence) = (&lead.mesh.fleet, lead.coordinator.evidence());
+    let obstacle = judge(lead.now, fleet, evidence, node(3), &request).unwrap_err();
+    assert!(obstacle.contains("n2 is ready, but n1's balancer"), "{obstacle}");
+}
+
+#[test]
 fn maintenance_waits_for_broken_servers_and_names_them() {
     let mut lead = Lead::new(4, "1");
     lead.mesh.complete();
