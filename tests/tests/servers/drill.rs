@@ -39,7 +39,8 @@ fn lie(command: &str, text: &str) -> Value {
 
 #[test]
 fn a_short_seed_passes() {
-    let Some(ended) = drill(|command, _| _ = command.args(["--seed", "602", "--steps", "3"])) else {
+    let Some(ended) = drill(|command, _| _ = command.args(["--seed", "602", "--steps", "3"]))
+    else {
         return;
     };
     assert!(ended.code(0).stdout.contains("0 of 1 drills failed"));

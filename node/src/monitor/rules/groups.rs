@@ -370,7 +370,8 @@ mod tests {
             [(json!(["lb1"]), "--second-port 8001"), (json!([]), "--allow-downtime")]
         {
             let front = json!({"is_https": true, "lacking_proxies": ["web1"]});
-            let settings = baton_api::view::SettingsView { port: Some(8000), ..Default::default() };
+            let settings =
+                baton_api::settings::SettingsView { port: Some(8000), ..Default::default() };
             let alone = status(
                 json!({"members": 1, "limit": null, "watchers": watchers, "front": front, "settings": settings}),
             );

@@ -145,7 +145,7 @@ impl<'a> RolloutEvaluation<'a> {
                 || self.shares_page(),
             left_behind: behind.unwrap_or_default(),
             switches_files: verdict == Some(&Verdict::Done)
-                && self.all_switch_to(self.rollout.release),
+                && (self.keeps_files() || self.all_switch_to(self.rollout.release)),
             uncounted: self
                 .evidence
                 .uncounted(self.now, self.fleet, (self.name, self.group))
@@ -159,6 +159,11 @@ impl<'a> RolloutEvaluation<'a> {
     fn absent_without(self, release: ReleaseId) -> impl Iterator<Item = NodeId> + 'a {
         let running = move |node: &NodeId| self.group.members.get(node).and_then(|it| it.running);
         self.group.absent().filter(move |node| running(node) != Some(release))
+    }
+
+    /// Whether the rollout has the files that are in service already. It can then end before any server has heard of it.
+    fn keeps_files(self) -> bool {
+        self.group.switches_files && self.group.stable == Some(self.rollout.release)
     }
 
     /// Whether all servers that report go to `release` by a switch of files, and there is one.

@@ -268,7 +268,10 @@ impl<'a> Operator<'a> {
                 let others = Vec::from_iter(
                     servers.iter().map(String::as_str).filter(|other| *other != name),
                 );
-                let others = if others.is_empty() { "none".to_owned() } else { others.join(",") };
+                if others.is_empty() {
+                    return Outcome::default();
+                }
+                let others = others.join(",");
                 gone(&self.type_in(
                     &format!("baton group set web --servers {others} --yes --allow-removal"),
                     manner,
@@ -335,11 +338,13 @@ impl<'a> Operator<'a> {
             _ => None,
         });
         match (manner, first.code) {
-            (_, None) if first.text.contains(" reboots; ") => Said { code: Some(0), ..first },
             (Manner::Abandoned(_), None) => Said { code: Some(ABANDONED), ..first },
             (Manner::Interrupted(_) | Manner::Disconnected(_), None) => match once(None) {
                 // The first command may have done the work.
                 second @ Said { code: Some(2), .. } => Said { code: Some(ABANDONED), ..second },
+                second if line.ends_with("--reboot") && second.text.contains("connection") => {
+                    Said { code: Some(ABANDONED), ..second }
+                }
                 // Below level 6, a repeated command does not follow its rollout.
                 second @ Said { code: Some(5), .. } if self.site.json("level")["mesh"] == 5 => {
                     Said { code: Some(ABANDONED), ..second }

@@ -3,6 +3,9 @@
 use super::{Lead, TERM};
 use crate::agent::report::{Condition, ServiceReport};
 use crate::coordinator::{Coordinator, Input};
+use crate::fleet::command::Command;
+use crate::fleet::command::Direction;
+use crate::fleet::command::NewRollout;
 use crate::fleet::rollout::RolloutPhase;
 use crate::fleet::tests::node;
 use crate::id::NodeId;
@@ -68,4 +71,19 @@ fn reports_that_never_come_do_not_hold_up_the_end() {
     lead.loses_all_reports();
     lead.passes(6);
     assert!(!lead.has_recorded_files());
+}
+
+#[test]
+fn a_repeated_deployment_leaves_the_group_one_of_files() {
+    let (mut lead, _) = Lead::before_the_end();
+    lead.passes(2);
+    let (release, first) = (lead.mesh.new, lead.rollout().id);
+    (1..=3).for_each(|number| lead.says(number, Condition::Available, release));
+    lead.passes(2);
+    let again = NewRollout { direction: Direction::Forward, ..lead.mesh.rollback(release) };
+    lead.mesh.ok(1, Command::CreateRollout(again));
+    lead.handle(Input::Changed { roster: false });
+    lead.passes(3);
+    assert_ne!(lead.rollout().id, first);
+    assert!(lead.has_recorded_files());
 }
