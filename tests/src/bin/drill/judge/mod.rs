@@ -1,16 +1,16 @@
 //! Judge of a drill, who compares what the users get with what baton says. `docs/testing.md` has the five rules.
 
+mod recovery;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::sync::Mutex;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::advice;
 use crate::operator::{Claim, Facet};
-use crate::project::{CLOSED_TEXT, FATAL, is_bad};
-use crate::site::{PACKAGE, Site};
-use crate::terminal::until;
+use crate::project::CLOSED_TEXT;
+use crate::site::Site;
 use crate::users::{Purpose, Users, Visit};
 
 /// Time for which a fifth of the requests may fail beside "All is well". The regular visit comes each minute, and looks twice.
@@ -18,9 +18,6 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Time from the end of a fault or a command until all is well, with the fixes that the operator runs meanwhile.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
-
-/// Time for which a problem may end by itself, before the operator runs the next fix.
-const NEXT_FIX_AFTER: Duration = Duration::from_secs(12);
 
 /// Time of requests that shows what the users get, and the time within which a new server gets one of them.
 const SAMPLE: Duration = Duration::from_secs(2);
@@ -317,128 +314,5 @@ impl<'a> Judge<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Follows baton's advice until all is well, no rollout is under way, and the users agree.
-    pub fn settle(&self) -> Verdict {
-        let (began, mut last_fix, mut tried, mut noted) =
-            (Instant::now(), Instant::now(), BTreeSet::new(), String::new());
-        loop {
-            let status = self.look()?;
-            match &status {
-                None if self.is_at_rest()? => return Ok(()),
-                None => last_fix = Instant::now(),
-                Some(status) => {
-                    let trouble = String::from_iter(
-                        status
-                            .lines()
-                            .take(1)
-                            .chain(status.split_once("\nWhat ").map(|parts| parts.1))
-                            .map(|part| format!("{part}\n")),
-                    );
-                    if std::mem::replace(&mut noted, trouble.clone()) != trouble {
-                        self.site.terminal.note(&format!("baton status: {trouble}"));
-                    }
-                    if last_fix.elapsed() > NEXT_FIX_AFTER
-                        && self.run_next_fix(&trouble, &mut tried)
-                    {
-                        last_fix = Instant::now();
-                    }
-                }
-            }
-            if began.elapsed() > RECOVERY_TIMEOUT {
-                let is_false_alarm =
-                    status.is_some() && tried.is_empty() && self.are_users_content();
-                let (rule, status) = (
-                    if is_false_alarm { Rule::True } else { Rule::WayOut },
-                    self.site.show("baton status").text,
-                );
-                return Err(Violation(
-                    rule,
-                    format!(
-                        "{RECOVERY_TIMEOUT:?} after the last fault or command, and after {tried:?}:\n{status}"
-                    ),
-                ));
-            }
-            sleep(Duration::from_secs(1));
-        }
-    }
-
-    /// Returns whether no rollout is under way and the users are content. Ends the excuse for failed requests then.
-    fn is_at_rest(&self) -> Verdict<bool> {
-        let status = self.site.json("status");
-        let group = &status["groups"][0];
-        let has_ended =
-            ["done", "rolled-back", "aborted"].iter().any(|state| group["rollout"] == *state);
-        if !has_ended || status["maintenance"] != serde_json::json!([]) {
-            return Ok(false);
-        }
-        let (from, visits, release) =
-            (Instant::now(), self.sample(), group["version"].as_str().unwrap_or_default());
-        if visits.is_empty() || visits.iter().any(Visit::has_failed) {
-            return Ok(false);
-        }
-        let others = Vec::from_iter(
-            visits
-                .iter()
-                .filter(|visit| visit.fact("release").is_some_and(|other| other != release)),
-        );
-        // A command whose connection was lost may have begun its rollout meanwhile.
-        if !others.is_empty()
-            && self.site.json("status")["groups"][0]["last_rollout"] != group["last_rollout"]
-        {
-            return Ok(false);
-        }
-        self.violation(
-            Rule::True,
-            &format!("all is well with {release}, and other releases answer"),
-            &others,
-        )?;
-        let is_fatal = visits.iter().any(|visit| visit.fact("color") == Some(&FATAL.to_string()));
-        if !is_bad(release) && !is_fatal {
-            self.end_excuse(from);
-        }
-        Ok(true)
-    }
-
-    /// Runs the first command of the advice that has not run yet, and returns whether there was one.
-    fn run_next_fix(&self, trouble: &str, tried: &mut BTreeSet<String>) -> bool {
-        let commands = |text: &str| {
-            advice::commands(&text.replace("upgrade FILE", &format!("upgrade {PACKAGE}")))
-        };
-        let (shows, mut fixes): (Vec<_>, Vec<_>) =
-            commands(trouble).into_iter().partition(|command| advice::only_shows(command));
-        for show in BTreeSet::from_iter(shows) {
-            let shown = self.site.show(&show).text;
-            self.site.terminal.note(&format!("{show}: {shown}"));
-            fixes.extend(
-                commands(&shown).into_iter().filter(|command| !advice::only_shows(command)),
-            );
-        }
-        let Some(fix) = fixes.into_iter().find(|fix| tried.insert(fix.clone())) else {
-            return false;
-        };
-        if fix.contains("--allow-downtime") {
-            self.excuse();
-        }
-        let changes = [
-            ("rollback", Facet::Release),
-            ("deploy", Facet::Release),
-            ("env", Facet::Color),
-            ("--port", Facet::Port),
-        ];
-        self.hear(&Vec::from_iter(
-            changes
-                .into_iter()
-                .filter(|(word, _)| fix.contains(word))
-                .map(|(_, facet)| (facet, None)),
-        ));
-        // At a terminal, with a yes to each question.
-        self.site.terminal.type_in(
-            self.site.laptop(),
-            &format!("echo y | TERM=dumb script -qec \"{fix}\" /dev/null"),
-            until(RECOVERY_TIMEOUT / 2),
-        );
-        true
     }
 }
