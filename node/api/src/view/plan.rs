@@ -560,7 +560,12 @@ fn obstacles(
             .filter(|_| !goes_back || fleet.level() < Level::FIFTH),
     );
     obstacles.extend(unmeasurable_gate(this, now, name, group));
-    obstacles.iter().map(|text| with_todays_names(text).replace("GROUP", name.as_str())).collect()
+    // A version or the name of a variable may have these capitals, too.
+    let command = format!("group set {name}");
+    obstacles
+        .iter()
+        .map(|text| with_todays_names(text).replace("group set GROUP", &command))
+        .collect()
 }
 
 /// Returns why the log would refuse the rollout now, apart from a freeze window.
