@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -53,7 +54,12 @@ pub enum DaemonError {
 ///
 /// # Errors
 /// See [`DaemonError`].
-pub async fn run(mut config: Config, load: Load) -> Result<(), DaemonError> {
+#[inline(never)] // a plain `async fn` is compiled in the caller's crate, with its level of optimization
+pub fn run(config: Config, load: Load) -> BoxFuture<'static, Result<(), DaemonError>> {
+    Box::pin(run_node(config, load))
+}
+
+async fn run_node(mut config: Config, load: Load) -> Result<(), DaemonError> {
     config.monitoring.web_sign_in = Some(
         config.monitoring.web_sign_in.unwrap_or(access::is_new_installation(&config.data_dir)),
     );

@@ -9,7 +9,6 @@ mod http;
 pub mod joining;
 mod listing;
 pub mod monitor;
-pub mod net;
 mod old_sites;
 mod own_nginx;
 pub mod reload;

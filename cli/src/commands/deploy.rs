@@ -63,7 +63,7 @@ pub struct Arguments {
     /// Run the [build] of the directory's baton.toml first, in a copy with the files that git tracks or would add.
     #[arg(long, conflicts_with_all = ["image", "asset"])]
     build: bool,
-    /// Like --build, but take nothing from earlier builds: install the runtimes and the dependencies anew, or use no layers of the cache.
+    /// Like --build, but as on a new server: use no cache, and fetch the runtimes, the dependencies and the base images again.
     #[arg(long, conflicts_with_all = ["image", "asset"])]
     clean_build: bool,
     /// Deploy also in a freeze window. The audit log records this. Not with --remote.

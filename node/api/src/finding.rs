@@ -109,6 +109,8 @@ kinds! {
     Clock => "clocks", Warning, Both;
     /// A disk is full, or nearly so.
     Disk => "disks", Warning, Both;
+    /// A stored release is damaged, and not repaired yet.
+    Damage => "disks", Warning, Both;
     /// A server may not take part in a group of its configuration.
     RefusedGroup => "groups", Warning, Both;
     /// Notifications cannot be sent.

@@ -56,6 +56,7 @@ commands! {
     replace_server(server) => "baton server replace {server} USER@HOST",
     restart(group) => "baton restart -g {group}",
     roll_back(group) => "baton rollback -g {group}",
+    scrub() => "baton release scrub",
     second_port(group, port) => "baton group set {group} --second-port {port}",
     server_off(server) => "baton server off {server}",
     show_rollout(group) => "baton rollout show -g {group}",

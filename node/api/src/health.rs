@@ -64,6 +64,9 @@ pub struct NodeHealth {
     /// Whether the node cannot write its state for lack of room.
     #[serde(default)]
     pub lacks_room: bool,
+    /// Damage that waits for its repair, by the service and version of its release.
+    #[serde(default)]
+    pub damaged_releases: BTreeMap<String, String>,
     /// Reasons why this node may not take part in some groups of its configuration.
     #[serde(default)]
     pub refused_groups: Vec<String>,

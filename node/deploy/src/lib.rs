@@ -133,7 +133,10 @@ pub async fn begin(caller: &Caller, input: &Input, request: &Request) -> Result<
                 return job::on_this_server(caller, request, source, upload).await;
             }
             Chosen::named(
-                &release::make(caller, request, source, Maker::Command(upload, preflight)).await?,
+                &release::make(caller, request, source, Maker::Command(upload, preflight))
+                    .await?
+                    .finish()
+                    .await,
             )
         }
     };

@@ -10,6 +10,7 @@ use baton_host::build_job::{Job, LOOK_EVERY};
 use baton_protocol::id::ChunkHash;
 use baton_protocol::trust::credential::Credential;
 use baton_source::Source;
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::build::{self, Built, Wanted};
 use crate::repetition::Preflight;
@@ -30,13 +31,31 @@ pub(crate) enum Maker<'a> {
     JobOfKey(Job, &'a Credential),
 }
 
-/// Returns the id of the release for a source.
+/// Release that the mesh has taken.
+pub(crate) struct Made {
+    pub id: String,
+    /// Work that puts the installed files back for the next build, and ends the turn. No rollout waits for it.
+    cleanup: Option<JoinHandle<()>>,
+}
+
+impl Made {
+    /// Waits for the end of that work, and returns the id.
+    pub async fn finish(self) -> String {
+        if let Some(cleanup) = self.cleanup {
+            // After a panic, the next build only copies these files again.
+            let _ = cleanup.await;
+        }
+        self.id
+    }
+}
+
+/// Returns the release for a source.
 pub(crate) async fn make(
     caller: &Caller,
     request: &Request,
     source: Source,
     maker: Maker<'_>,
-) -> Result<String, Failed> {
+) -> Result<Made, Failed> {
     let mut turn = match maker {
         Maker::Command(None, _) => None,
         Maker::Command(upload, _) | Maker::Job(upload) => {
@@ -47,7 +66,7 @@ pub(crate) async fn make(
     if let Some(turn) = turn.as_ref().filter(|_| !request.is_clean)
         && let Some(release) = turn.earlier_release(caller).await?
     {
-        return Ok(release);
+        return Ok(Made { id: release, cleanup: None });
     }
     // A job may have waited for a build whose rollout is now in its way.
     let (preflight, job, key) = match maker {
@@ -62,8 +81,8 @@ pub(crate) async fn make(
             build::run(caller, &source, Wanted { key, ..request.wanted() }).await?
         }
     };
-    let release = match built {
-        Built::Release(release) => release,
+    let (id, files) = match built {
+        Built::Release(release) => (Ok(release), None),
         Built::Files(files) => {
             if let Some(turn) = turn.as_ref().filter(|_| files.record.is_some()) {
                 turn.check_overtaken(caller, &request.group).await?;
@@ -86,13 +105,22 @@ pub(crate) async fn make(
                 Some(job) => seed_for_key(caller, &seed, job, &mut turn).await?,
             };
             caller.tell(|| seeding::in_words(&seeded));
-            if turn.is_some() {
-                files.keep_installed(caller);
-            }
-            registered(seeded)?
+            (registered(seeded), Some(files))
         }
     };
-    turn.map_or(Ok(()), |turn| turn.end(&release)).map(|()| release)
+    let id = id.and_then(|id| turn.iter().try_for_each(|turn| turn.record(&id)).map(|()| id));
+    let caller = caller.clone();
+    let cleanup = spawn_blocking(move || {
+        files.filter(|_| turn.is_some()).iter().for_each(|files| files.keep_installed(&caller));
+        drop((source, turn));
+    });
+    match id {
+        Ok(id) => Ok(Made { id, cleanup: Some(cleanup) }),
+        Err(failed) => {
+            let _ = cleanup.await;
+            Err(failed)
+        }
+    }
 }
 
 /// Seeds files while the command of their key is there to sign them. Other builds do not wait for one that is gone.

@@ -105,8 +105,8 @@ format!("waits for an earlier command, which is making a release for {group}. To
         Err(Failed { message, exit: Exit::Conflict })
     }
 
-    /// Records the release of the upload, and lets the next command go on.
-    pub(super) fn end(self, release: &str) -> Result<(), Failed> {
+    /// Records the release of the upload, for a command that repeats this one.
+    pub(super) fn record(&self, release: &str) -> Result<(), Failed> {
         let Some(wish) = &self.wish else { return Ok(()) };
         replace_private(&self.note, &format!("{wish}{release}"))
             .map_err(|error| Failed::error(format!("{}: {error}", self.note.display())))

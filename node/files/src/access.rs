@@ -8,6 +8,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use rustix::fs::{Mode, OFlags, mkdirat, openat};
 use tempfile::{NamedTempFile, TempDir};
 
 /// Users who may use a file or a directory.
@@ -124,6 +125,18 @@ pub fn new_directory_with(path: &Path, mode: u32) -> io::Result<()> {
     let directory =
         File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)?;
     unless_without_modes(directory.set_permissions(Permissions::from_mode(made | mode)))
+}
+
+/// Makes a private directory below an open one, with one system call. A umask could only take rights from its owner.
+pub fn new_directory_in(directory: &File, path: &Path) -> io::Result<()> {
+    Ok(mkdirat(directory, path, Mode::RWXU)?)
+}
+
+/// Makes a file below an open directory, with the mode that a release gives to it. It must not exist yet.
+pub fn new_file_with(directory: &File, path: &Path, mode: u32) -> io::Result<File> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let file = File::from(openat(directory, path, flags, Mode::RUSR | Mode::WUSR)?);
+    file.set_permissions(Permissions::from_mode(mode)).map(|()| file)
 }
 
 /// Accepts the refusal of a file system that has no modes, such as that of a USB stick or of Windows.

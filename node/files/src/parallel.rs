@@ -65,6 +65,21 @@ pub fn map<T: Send, E: Send>(
     Ok(results.into_iter().flat_map(|(_, values)| values).collect())
 }
 
+/// Visits a tree, one level after the other. `visit` returns the children of an item, and its result.
+pub fn descend<I: Send + Sync, T: Send, E: Send>(
+    top: I,
+    visit: impl Fn(&I) -> Result<(Vec<I>, T), E> + Sync,
+) -> Result<Vec<T>, E> {
+    let (mut level, mut results) = (vec![top], Vec::new());
+    while !level.is_empty() {
+        for (children, result) in map_items(&std::mem::take(&mut level), &visit)? {
+            level.extend(children);
+            results.push(result);
+        }
+    }
+    Ok(results)
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

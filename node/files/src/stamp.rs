@@ -2,7 +2,7 @@
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -32,16 +32,5 @@ impl Stamp {
             modified: (file.mtime(), file.mtime_nsec()),
             changed: (file.ctime(), file.ctime_nsec()),
         }
-    }
-
-    /// Returns whether a further name for the file explains the difference to an `earlier` stamp.
-    pub fn is_linked_from(self, earlier: Self) -> bool {
-        Self { changed: earlier.changed, ..self } == earlier
-    }
-
-    /// Returns the stamp of a file that is about to be read, unless it was written so recently that a further write might not show.
-    pub fn if_settled(file: &Metadata) -> Option<Self> {
-        let age = SystemTime::now().duration_since(file.modified().ok()?).ok()?;
-        (age > SETTLED_AFTER).then(|| Self::of(file))
     }
 }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::{kernel, mounts};
 
 /// Directory that stays the same one, whatever happens to its name.
+#[derive(Debug)]
 pub struct Anchor(File);
 
 /// Owner and mode of a directory, which say who can reach the files in it.
@@ -80,7 +81,8 @@ impl Anchor {
 
     /// Opens a directory below this one, through no link and no mount.
     pub fn below(&self, path: &Path) -> io::Result<Self> {
-        self.below_with(path, NOTHING)
+        // The slow way also works on older kernels, and names what is in the way.
+        kernel::open_below(&self.0, path).map(Self).or_else(|_| self.below_with(path, NOTHING))
     }
 
     /// Like [`Self::below`], with a function that makes what is missing.

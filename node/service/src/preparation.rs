@@ -280,9 +280,15 @@ impl Launcher {
         })
     }
 
-    /// Drafts the view of a release that is to start soon, if the group's directory shows releases. Blocks.
+    /// Makes the tree that a unit mounts for a release that is to start soon, and drafts its view if the group's directory shows releases. Blocks.
     pub(crate) fn copy_ahead(&self, release: ReleaseId) -> Result<(), String> {
         let launch = self.load(release)?;
+        if self.kind.start() != Start::Shim
+            && (launch.kind.has_process() || !launch.spec.tasks.is_empty())
+        {
+            // This fails for a new path of `persist`, which only the start provides. The start also reports any other error.
+            let _ = self.mountable(&launch);
+        }
         if !self.shows_releases(&launch) {
             return Ok(());
         }

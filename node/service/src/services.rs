@@ -249,6 +249,16 @@ impl Services {
         Remains::Nothing
     }
 
+    /// Reads the files that the groups' directories show. Tells `pace` the size of each read. Blocks.
+    pub fn scrub_directories(&self, pace: &mut dyn FnMut(u64)) {
+        for launcher in self.groups.keys().filter_map(|group| self.launcher(&Slot::First.of(group)))
+        {
+            if let Err(error) = launcher.directory().scrub(pace) {
+                tracing::warn!(group = %launcher.group, %error, "the scrub has not read the whole directory");
+            }
+        }
+    }
+
     /// Finds out the environment of an instance.
     pub async fn environment(&self, instance: &InstanceName) -> Result<ServiceEnvironment, String> {
         let none = || format!("this server runs no service of the group {}", instance.name);

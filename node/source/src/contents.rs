@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::git;
 use baton_api::exit::Failed;
@@ -51,11 +52,12 @@ impl Contents {
     }
 
     fn without(directory: &Path, exclusions: &Exclusions) -> Self {
-        let (mut found, mut open, mut room) = (Self::default(), vec![PathBuf::new()], ENTRIES_MAX);
-        while let Some(parent) = open.pop() {
-            let entries = fs::read_dir(directory.join(&parent)).into_iter().flatten().flatten();
-            for entry in entries.take(room) {
-                room -= 1;
+        let count = AtomicUsize::new(0);
+        let parts = parallel::descend(PathBuf::new(), |parent| {
+            let (mut found, mut open) = (Self::default(), Vec::new());
+            let entries = fs::read_dir(directory.join(parent)).into_iter().flatten().flatten();
+            for entry in entries.take_while(|_| count.fetch_add(1, Ordering::Relaxed) < ENTRIES_MAX)
+            {
                 let (path, Ok(kind)) = (parent.join(entry.file_name()), entry.file_type()) else {
                     continue;
                 };
@@ -70,8 +72,16 @@ impl Contents {
                     found.files.push(path);
                 }
             }
+            Ok::<_, ()>((open, found))
+        });
+        let mut all = Self::default();
+        for Self { settings, histories, excluded, files } in parts.unwrap_or_default() {
+            all.settings.extend(settings);
+            all.histories.extend(histories);
+            all.excluded.extend(excluded);
+            all.files.extend(files);
         }
-        found
+        all
     }
 
     /// Returns the pointers of Git LFS among the files of the `directory`. This looks at each file.

@@ -259,6 +259,29 @@ impl Dockerfile {
         self.stages.iter().rev().map(|it| it.base.as_str())
     }
 
+    /// Returns the images of others that `FROM` and `COPY --from` name, with these `arguments` of the build.
+    pub fn images(&self, arguments: &BTreeMap<String, String>) -> BTreeSet<String> {
+        let Ok(parsed) = parse_dockerfile::parse(&self.text) else { return BTreeSet::new() };
+        let (mut values, mut images, mut stages) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+        for (name, default) in parsed.global_args().flat_map(|line| pairs(&line.arguments.value)) {
+            let value =
+                arguments.get(&name).cloned().or(default.map(|text| expand(&text, &values)));
+            values.extend(value.map(|value| (name, value)));
+        }
+        for (number, stage) in parsed.stages().enumerate() {
+            let options = stage.instructions.iter().flat_map(|instruction| match instruction {
+                Instruction::Copy(copy) => &copy.options[..],
+                _ => &[],
+            });
+            let copied = options.filter(|option| option.name.value == "from").map(value_of);
+            let names = copied.chain([&*stage.from.image.value]).map(|name| expand(name, &values));
+            images.extend(names.filter(|name| !stages.contains(&name.to_lowercase())));
+            stages.push(number.to_string());
+            stages.extend(stage.from.as_.as_ref().map(|(_, name)| name.value.to_lowercase()));
+        }
+        images
+    }
+
     /// Returns the names of the stages.
     pub fn names(&self) -> Vec<&str> {
         self.stages.iter().filter_map(|it| it.name.as_deref()).collect()
@@ -310,6 +333,15 @@ mod tests {
             "FROM a\nRUN --network=none a\nRUN --network=$N b\nONBUILD RUN --security=insecure c\n",
         );
         assert_eq!(Vec::from_iter(file.privileges), ["--network=$N", "--security=insecure"]);
+    }
+
+    #[test]
+    fn the_images_of_others_follow_the_arguments_and_leave_out_the_stages() {
+        let file = read(
+            "ARG V=22\nFROM node:$V AS Base\nFROM base\nCOPY --from=uv:1 /uv /\nCOPY --from=0 . .\nFROM nginx AS nginx",
+        );
+        let images = file.images(&[("V".into(), "24".into())].into());
+        assert_eq!(Vec::from_iter(images), ["nginx", "node:24", "uv:1"]);
     }
 
     #[test]

@@ -13,11 +13,11 @@ use baton_protocol::swarm::Pace;
 
 use super::identity::Identity;
 use super::{NodeError, own_addresses, upgraded};
-use crate::net::NetHandle;
 use crate::{disk, succession};
 use baton_host::clock;
 use baton_host::config::{Config, GroupConfig};
 use baton_host::keys::{self, KeyFile};
+use baton_net::NetHandle;
 use baton_service::directory::persist;
 
 /// Node that has started.

@@ -9,10 +9,10 @@ use baton_protocol::node::StartError;
 
 use crate::disk::{DiskError, STATE_FILE};
 use crate::joining::JoinError;
-use crate::net::NetError;
 use crate::succession::SuccessionError;
 use baton_files::error::StoreError;
 use baton_host::keys::KeyError;
+use baton_net::NetError;
 
 /// Reason why a node does not run.
 #[derive(Debug, thiserror::Error)]

@@ -1,7 +1,7 @@
 //! Loop of a node. Turns events into inputs of the [`Node`] and its outputs into I/O. Decides nothing.
 //!
 //! * `identity`, `beginning`, `own_addresses`: keys, first state and addresses of a node that starts; `whereabouts`: its later ones, and its copies
-//! * `network`, `uploads`, `storage`, `seeding`: events of the network, outgoing chunks, releases on the disk, and new ones
+//! * `network`, `uploads`, `storage`, `seeding`: events of the network, outgoing chunks, releases on the disk, and new ones; `scrub`: finds corruption
 //! * `requests`, `queries`: requests from the rest of the daemon, and questions between nodes
 //! * `work`: tasks, jobs, and the end of a removed group
 //! * [`NodeHandle`]: interface for the rest of the daemon
@@ -20,6 +20,7 @@ mod queries;
 mod real_site;
 mod recent_chunks;
 mod requests;
+mod scrub;
 mod seeding;
 mod storage;
 #[cfg(test)]
@@ -56,7 +57,6 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::disk;
 use crate::disk::STATE_FILE;
-use crate::net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
 use baton_balancer as balancer;
 use baton_balancer::Sight;
 use baton_balancer::nginx::Steering;
@@ -64,6 +64,7 @@ use baton_balancer::{HaProxy, haproxy, state_file};
 use baton_host::config::{BalancerConfig, Config};
 use baton_host::store::Store;
 use baton_host::{clock, keys, memory};
+use baton_net::{Net, NetConfig, NetEvent, NetHandle, OPEN_WITHIN};
 use baton_service::agent_check::AgentCheck;
 use baton_service::boot;
 use baton_service::container::Engines;
@@ -170,6 +171,7 @@ pub async fn start(
     let (store_commands, stored) = storage::start(Arc::clone(&store), Engines::of(&config), bulk)?;
     let (tell_service, instances) = mpsc::channel(SERVICE_EVENTS_MAX);
     let (tell_result, results) = mpsc::channel(RESULTS_MAX);
+    scrub::start(&store, &services, tell_result.clone())?;
     let (tell_gate, gates) = mpsc::channel(GATES_MAX);
     let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
     let hurry = Arc::new(Notify::new());
@@ -412,9 +414,7 @@ impl Driver {
     /// Wakes the tasks that wait for new entries of the log.
     fn follow_log(&self) {
         let applied = self.node.agent().has_current_log().then(|| self.node.fleet().applied());
-        if self.tell_applied.send_if_modified(|it| std::mem::replace(it, applied) != applied) {
-            memory::note_work();
-        }
+        self.tell_applied.send_if_modified(|it| std::mem::replace(it, applied) != applied);
     }
 
     /// Has HAProxy read more often when the log grows while a permit has begun, because a drain may wait for the readings.

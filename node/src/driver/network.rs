@@ -9,7 +9,7 @@ use baton_protocol::swarm::TransferEvent;
 
 use super::Driver;
 use super::uploads::Upload;
-use crate::net::{CONNECTED_ALREADY, NetEvent};
+use baton_net::{CONNECTED_ALREADY, NetEvent};
 
 impl Driver {
     pub(super) fn take_net_event(&mut self, event: NetEvent) {

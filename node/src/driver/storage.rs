@@ -11,9 +11,9 @@ use baton_protocol::id::{NodeId, ReleaseId};
 use baton_protocol::swarm::{ObjectId, Part};
 use tokio::sync::mpsc;
 
-use crate::net::{BulkEvent, BulkFrame};
 use baton_files::error::StoreError;
 use baton_host::store::{Begun, Store};
+use baton_net::{BulkEvent, BulkFrame};
 use baton_service::container::Engines;
 
 /// Results that may wait for the node's loop. Beyond that the store waits, and with it the network.

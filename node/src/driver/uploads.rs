@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 
 use super::recent_chunks::RecentChunks;
 use super::storage;
-use crate::net::{BulkFrame, NetHandle};
 use baton_files::error::StoreError;
 use baton_host::store::Store;
+use baton_net::{BulkFrame, NetHandle};
 
 /// Waiting reads for which one more thread starts. Waking a thread costs more than reading a small chunk from the cache, but a slow
 /// disk needs several requests at once.

@@ -18,7 +18,6 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use axum::extract::FromRef;
-use axum::serve::ListenerExt as _;
 use rustix::fs::Mode;
 use tokio::net::UnixListener;
 
@@ -81,8 +80,7 @@ pub(crate) fn serve(
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(refused(error)),
         _ => {}
     }
-    let listener =
-        bind_for_owner(&socket).map_err(refused)?.tap_io(|_| baton_host::memory::note_work());
+    let listener = bind_for_owner(&socket).map_err(refused)?;
     let routes = routes::all().calls.serve(served, "there is no such path");
     Ok(async move { axum::serve(listener, routes).await.map_err(ApiError::Ended) })
 }

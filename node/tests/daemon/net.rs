@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use baton_node::net::{BulkFrame, CONNECTED_ALREADY, Net, NetConfig, NetEvent, OPEN_WITHIN};
+use baton_net::{BulkFrame, CONNECTED_ALREADY, Net, NetConfig, NetEvent, OPEN_WITHIN};
 use baton_protocol::id::{NodeId, ReleaseId};
 use baton_protocol::trust::key::SecretKey;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../../node/src/net/bulk_frame.rs"]
+#[path = "../../../node/net/src/bulk_frame.rs"]
 mod bulk_frame;
 #[path = "../../../node/service/src/check_request.rs"]
 mod check_request;

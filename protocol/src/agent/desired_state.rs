@@ -125,7 +125,8 @@ impl DesiredState {
             installable: group.installable(),
             wanted: fleet.wanted_release(name, node),
             target: group.active().and_then(Rollout::target),
-            upcoming: upcoming(fleet, (name, group), member).filter(|_| held.is_none()),
+            upcoming: upcoming(fleet, (name, group), member)
+                .filter(|_| held.is_none() && permit.is_none_or(|own| own.task().is_none())),
             last_rollout: group.last_rollout(),
             min_healthy: fleet.min_healthy(group),
             goes_back: fleet.is_on_way_back(group),
@@ -213,8 +214,8 @@ fn held_permit(group: &Group, permit: &Permit, step: &RolloutStep) -> HeldPermit
     }
 }
 
-/// Returns the release under way that a member is still to start, once another member has had its turn. The first member would
-/// only be held up by work ahead.
+/// Returns the release under way that a member is still to start, once a task or another member has had its turn. Before that,
+/// the first member would only be held up by work ahead.
 fn upcoming(
     fleet: &Fleet,
     (name, group): (&GroupName, &Group),
@@ -226,6 +227,8 @@ fn upcoming(
         .filter(|it| member.running.is_some_and(|running| running != *it))?;
     let mut steps = fleet.permits_in(name).filter_map(|permit| permit.step());
     let has_begun = steps.any(|step| step.group == *name && step.release == target)
+        || fleet.task_permit(name).is_some()
+        || group.active()?.tasks.iter().any(|task| task.permit.is_some())
         || group.members.values().any(|it| it.running == Some(target));
     has_begun.then_some(target)
 }

@@ -74,7 +74,7 @@ pub enum StoreCommand {
 pub enum CheckScope {
     /// Every file.
     All,
-    /// All but those that were hashed in the last minutes, and that the file system shows unchanged since.
+    /// All but those that were hashed before, and that the file system shows unchanged since.
     Doubtful,
 }
 
@@ -123,6 +123,11 @@ pub enum StoreEvent {
         release: ReleaseId,
         /// Description of the files that differ from the manifest, if any do.
         damage: Option<String>,
+    },
+    /// The scrub in the background has found a file whose content has changed by itself.
+    Corrupt {
+        /// Release with that file.
+        release: ReleaseId,
     },
     /// The disk has no room for a release that is seeded here.
     NoRoomToSeed {
@@ -346,6 +351,7 @@ impl ReleaseManager {
                 self.outputs.push_back(ReleaseOutput::Changed(release));
             }
             StoreEvent::Checked { release, damage } => self.checked(release, damage),
+            StoreEvent::Corrupt { release } => self.check(release, CheckScope::Doubtful),
             StoreEvent::NoRoomToSeed { .. } | StoreEvent::Portion(_) => {}
             StoreEvent::NoRoom { release, reason, .. } | StoreEvent::Failed { release, reason } => {
                 let Some(local) = self.releases.get_mut(&release) else { return };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::header::ChunkRef;
-use super::manifest::Manifest;
+use super::manifest::{Manifest, ManifestEntry};
 use crate::id::ChunkHash;
 
 /// Position of a chunk in a release's tree.
@@ -27,6 +27,30 @@ pub fn shared(indexes: &BTreeMap<ChunkHash, u32>, other: &Manifest) -> Vec<(u32,
     shared.into_iter().collect()
 }
 
+/// Returns, for each chunk of these entries, its index among the distinct hashes in the order of their first occurrence.
+pub(super) fn distinct_indexes(entries: &[ManifestEntry]) -> Vec<usize> {
+    // Sorting by a number takes a fraction of the time of a map of whole hashes.
+    let prefix = |hash: &ChunkHash| hash.0.first_chunk().map(|bytes| u64::from_ne_bytes(*bytes));
+    let chunks = entries.iter().flat_map(|entry| entry.kind.chunks()).enumerate();
+    let mut sorted = Vec::from_iter(
+        chunks.map(|(at, chunk)| (prefix(&chunk.hash).unwrap_or(0), &chunk.hash, at)),
+    );
+    sorted.sort_unstable();
+    let mut repeated = BTreeMap::new();
+    for equal in sorted.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)) {
+        if let [(.., first), later @ ..] = equal {
+            repeated.extend(later.iter().map(|(.., at)| (*at, *first)));
+        }
+    }
+    let (mut indexes, mut distinct) = (Vec::with_capacity(sorted.len()), 0);
+    for at in 0..sorted.len() {
+        let earlier = repeated.get(&at).and_then(|first| indexes.get(*first)).copied();
+        indexes.push(earlier.unwrap_or(distinct));
+        distinct += usize::from(earlier.is_none());
+    }
+    indexes
+}
+
 /// Iterates over all chunks of a release and their positions.
 pub(super) fn places(manifest: &Manifest) -> impl Iterator<Item = (ChunkPlace, ChunkRef)> {
     manifest.entries().iter().enumerate().flat_map(|(entry, it)| {
@@ -47,7 +71,7 @@ pub fn offsets(chunks: &[ChunkRef]) -> impl Iterator<Item = (u64, ChunkRef)> {
 mod tests {
     use super::*;
     use crate::artifact::chunker::Params;
-    use crate::artifact::manifest::{EntryKind, ManifestEntry};
+    use crate::artifact::manifest::EntryKind;
     use proptest::prelude::*;
 
     /// Returns the chunk that stands for a letter. Later letters have longer chunks.

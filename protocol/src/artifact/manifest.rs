@@ -345,11 +345,9 @@ impl Manifest {
 
     /// Returns all positions of each chunk in [`unique_chunks`](Self::unique_chunks), in the same order.
     pub fn places(&self) -> Vec<Vec<ChunkPlace>> {
-        let indexes = self.chunk_indexes();
         let mut all = vec![Vec::new(); self.unique_chunks.len()];
-        for (place, chunk) in dedup::places(self) {
-            if let Some(places) = indexes.get(&chunk.hash).and_then(|at| all.get_mut(*at as usize))
-            {
+        for ((place, _), index) in dedup::places(self).zip(dedup::distinct_indexes(&self.entries)) {
+            if let Some(places) = all.get_mut(index) {
                 // Nearly all chunks have one place, and a `Vec` would reserve four.
                 places.reserve_exact(usize::from(places.is_empty()));
                 places.push(place);
@@ -419,9 +417,15 @@ fn check_order(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
 
 fn check_case(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
     let mut seen = BTreeMap::new();
-    for entry in entries {
-        if let Some(other) = seen.insert(entry.path.as_str().to_lowercase(), &entry.path) {
-            return Err(ManifestError::CaseClash(other.clone(), entry.path.clone()));
+    for ManifestEntry { path, .. } in entries {
+        // Of two paths that clash, at least one has a capital. Most paths have none.
+        let small = path.as_str().to_lowercase();
+        if small == path.as_str() {
+            continue;
+        }
+        let twin = find(entries, &small).map(|entry| &entry.path);
+        if let Some(other) = seen.insert(small, path).or(twin) {
+            return Err(ManifestError::CaseClash(other.min(path).clone(), other.max(path).clone()));
         }
     }
     Ok(())
@@ -470,11 +474,11 @@ fn check_sizes(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
 }
 
 fn distinct_chunks(entries: &[ManifestEntry]) -> Result<Vec<ChunkRef>, ManifestError> {
-    let mut lens = BTreeMap::new();
-    let mut distinct = Vec::new();
+    let mut indexes = dedup::distinct_indexes(entries).into_iter();
+    let mut distinct: Vec<ChunkRef> = Vec::new();
     for ManifestEntry { path, kind } in entries {
-        for chunk in kind.chunks() {
-            match lens.insert(chunk.hash, chunk.len) {
+        for (chunk, index) in kind.chunks().iter().zip(&mut indexes) {
+            match distinct.get(index).map(|first| first.len) {
                 None => distinct.push(*chunk),
                 Some(len) if len == chunk.len => {}
                 Some(_) => return Err(ManifestError::ChunkLenDiffers(path.clone())),

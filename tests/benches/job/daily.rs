@@ -1,9 +1,10 @@
 //! Deployment of one changed line from a laptop to two servers behind HAProxy, with the `baton.toml` that `baton new` proposes.
 //!
 //! The other way copies the sources to one server by rsync, and runs the same commands there over ssh, always in the same directory.
+//! It skips the installation while its inputs are unchanged. Django has one PostgreSQL, beside the balancer.
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use baton_protocol::baton_toml::service::{self, Recipe};
@@ -11,7 +12,6 @@ use baton_tests::lab::laptop::{LAPTOP, PROJECT};
 use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
 use baton_tests::package::debian_package;
-use baton_tests::programs::run;
 
 use crate::median;
 use crate::servers::{self, get};
@@ -35,14 +35,16 @@ const PROJECTS: [Project; 2] = [
     Project {
         name: "django",
         fetch: r#"python3 -m venv venv; venv/bin/pip install -q --no-compile wagtail==7.0; mkdir project; venv/bin/wagtail start shop project
-            venv/bin/pip download -q --python-version 3.13 --only-binary :all: -d packages gunicorn whitenoise django==5.2 wagtail==7.0
+            venv/bin/pip download -q --python-version 3.13 --only-binary :all: -d packages gunicorn whitenoise 'psycopg[binary]' django==5.2 wagtail==7.0
             cd project; rm Dockerfile; echo 3.13 >.python-version
             ls ../packages | cut -d - -f 1,2 | sed s/-/==/ >requirements.txt
             echo '<p>edition-0</p>' >home/templates/home/welcome_page.html
             printf '%s\n' 'SECRET_KEY = "benchmark"' 'ALLOWED_HOSTS = ["*"]' \
-                'MIDDLEWARE.append("whitenoise.middleware.WhiteNoiseMiddleware")' >>shop/settings/production.py"#,
+                'MIDDLEWARE.append("whitenoise.middleware.WhiteNoiseMiddleware")' >>shop/settings/production.py
+            sed -i 's/backends.sqlite3"/backends.postgresql", "HOST": "lb1", "USER": "postgres"/; s/"NAME": .*db.sqlite3.*/"NAME": "postgres",/' shop/settings/base.py
+            rm -r ../venv"#,
         runtime: "python=3.13",
-        group: "--persist db.sqlite3 --persist media --separate-files",
+        group: "--persist media --separate-files",
         page: "home/templates/home/welcome_page.html",
         task: "venv/bin/python manage.py migrate --noinput",
     },
@@ -80,7 +82,7 @@ type Moments = [f64; 6];
 
 pub fn compare(options: &Options, runs: u32, alone: bool) {
     println!(
-        "| project | tool | upload | dependencies | compile | pack | tasks and transfer | all these without compile | rollout |\n|{}",
+        "| project | tool | upload | dependencies | compile | pack | tasks and transfer | until the first drain | rollout |\n|{}",
         " --- |".repeat(9)
     );
     for project in
@@ -88,7 +90,7 @@ pub fn compare(options: &Options, runs: u32, alone: bool) {
     {
         let lab = servers::start(&["web1", "web2", "lb1", LAPTOP]);
         project.prepare(&lab);
-        project.print("baton", (1..=runs).map(|edition| project.deploy(&lab, edition)));
+        let own = project.print("baton", (1..=runs).map(|edition| project.deploy(&lab, edition)));
         if !alone {
             let line = project.prepare_rsync(&lab);
             let copy = |edition| {
@@ -96,7 +98,8 @@ pub fn compare(options: &Options, runs: u32, alone: bool) {
                 timed(&lab[LAPTOP], &line, || false)
             };
             copy(0);
-            project.print("rsync and ssh", (1..=runs).map(copy));
+            let other = project.print("rsync and ssh", (1..=runs).map(copy));
+            println!("| {} | ratio | | | | | | {:.2} | |", project.name, own / other);
         }
     }
 }
@@ -105,16 +108,13 @@ impl Project {
     /// Brings the first edition into service.
     fn prepare(&self, lab: &Lab) {
         let (laptop, web1, lb1) = (lab.set_up_laptop(&debian_package()), &lab["web1"], &lab["lb1"]);
-        let fetched = tempfile::tempdir().unwrap();
-        let script = format!(
-            "({}); tar -cf project.tar -C project .; tar -cf packages.tar packages",
-            self.fetch
+        let script = format!("set -e; {}; cd ..", self.fetch);
+        [laptop, web1].iter().for_each(|server| server.fetch(&script, "/srv"));
+        laptop.output(&format!("cp -aT /srv/project {PROJECT} && chown -R ann: {PROJECT}"));
+        web1.output(
+            "mkdir -p /var/cache/baton/web && cp -r /srv/packages /var/cache/baton/web/.npm",
         );
-        run(Command::new("sh").args(["-ec", &script]).current_dir(&fetched)).code(0);
-        laptop.copy_file(&fetched.path().join("project.tar"), "/root/project.tar");
-        laptop.output(&format!("tar -xf project.tar -C {PROJECT} && chown -R ann: {PROJECT}"));
-        web1.copy_file(&fetched.path().join("packages.tar"), "/root/packages.tar");
-        web1.output("tar -xf packages.tar -C /srv && chmod -R a+rX /srv/packages && mkdir -p /var/cache/baton/web && cp -r /srv/packages /var/cache/baton/web/.npm");
+        lb1.output(r#"cd /etc/postgresql/*/main && echo "listen_addresses = '*'" >>postgresql.conf && echo 'host all all samenet trust' >>pg_hba.conf && systemctl start postgresql"#);
         assert!(web1.put_mirror(&[self.runtime]));
         web1.use_mirror();
         lb1.put_file("/root/statistics", STATISTICS);
@@ -156,9 +156,11 @@ impl Project {
         else {
             panic!("the proposal has no step for the dependencies")
         };
+        let inputs = Vec::from_iter(install.from.iter().map(|path| path.as_str())).join(" ");
         let (install, command, task) = (&install.command[2], &command[2], self.task);
         let script = format!(
-            "export PATH=/opt/runtime/bin:$PATH {OFFLINE} && cd shop && {install} && {command} && echo 'release ' && {task}"
+            "export PATH=/opt/runtime/bin:$PATH {OFFLINE} && cd shop && sum=$(cat {inputs} 2>/dev/null | cksum) && \
+             if ! grep -qsx \"$sum\" ../installed; then {install} && echo $sum >../installed; fi && {command} && echo 'release ' && {task}"
         );
         lab["web1"].put_file("/home/dev/build", script);
         lab["web1"].output(&format!(
@@ -169,7 +171,8 @@ impl Project {
             .to_owned()
     }
 
-    fn print(&self, tool: &str, runs: impl Iterator<Item = Moments>) {
+    /// Prints the medians, and returns that of the time until the first drain.
+    fn print(&self, tool: &str, runs: impl Iterator<Item = Moments>) -> f64 {
         let runs =
             Vec::from_iter(runs.map(|[uploaded, begun, compiled, packed, drained, done]| {
                 let compile = compiled - begun;
@@ -179,13 +182,14 @@ impl Project {
                     compile,
                     packed - compiled,
                     drained - packed,
-                    drained - compile,
+                    drained,
                     done - drained,
                 ]
             }));
         let cells =
             (0..runs[0].len()).map(|at| format!(" {:.1} |", median(runs.iter().map(|it| it[at]))));
         println!("| {} | {tool} |{}", self.name, String::from_iter(cells));
+        median(runs.iter().map(|run| run[5]))
     }
 }
 

@@ -48,10 +48,10 @@ fn main() -> ExitCode {
         let share = (after[at] - before[at]).as_secs_f64() / lasted.as_secs_f64();
         let role = if at == leader { ", leads" } else { "" };
         println!(
-            "{}: {:.1} MiB, of which {:.1} are not in the page cache, {:.2} % of a core, {} descriptors{role}",
+            "{}: {:.1} MiB of its own, {:.1} MiB of the binary and its libraries, {:.2} % of a core, {} descriptors{role}",
             mesh.nodes[at].name,
-            held.resident_kib as f64 / 1024.0,
             held.own_kib as f64 / 1024.0,
+            (held.resident_kib - held.own_kib) as f64 / 1024.0,
             share * 100.0,
             held.descriptors
         );

@@ -25,8 +25,7 @@ const APPLICATIONS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,git,h
 const PACKAGING: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,openssh-server,sudo,busybox-static,rpm,python3-apt,needrestart";
 
 /// Packages of the servers on which benchmarks compare baton with other tools.
-const BENCHMARKS: &str =
-    "systemd,systemd-sysv,dbus,iproute2,procps,curl,haproxy,openssh-server,rsync,ansible,sudo,git";
+const BENCHMARKS: &str = "systemd,systemd-sysv,dbus,iproute2,procps,curl,haproxy,openssh-server,rsync,ansible,sudo,git,postgresql";
 
 /// Packages of a server as a provider hands it over.
 const BARE: &str = "systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,openssh-server,sudo";
@@ -44,7 +43,7 @@ pub enum System {
     Applications,
     /// `rpm` beside `dpkg`, needrestart, and little else.
     Packaging,
-    /// HAProxy, rsync, and Ansible with its collections.
+    /// HAProxy, rsync, PostgreSQL, and Ansible with its collections.
     Benchmarks,
     /// Only `ssh` and `sudo`.
     Bare,
@@ -76,7 +75,7 @@ pub(super) fn root(system: System) -> Result<PathBuf, String> {
         System::Bare => (BARE.to_owned(), "ssh"),
         System::Surroundings => (SURROUNDINGS.to_owned(), "postgresql mariadb"),
         System::Packaging => (PACKAGING.to_owned(), "ssh"),
-        System::Benchmarks => (BENCHMARKS.to_owned(), "haproxy ssh"),
+        System::Benchmarks => (BENCHMARKS.to_owned(), "haproxy ssh postgresql"),
         System::Applications => {
             (APPLICATIONS.to_owned(), "haproxy ssh redis-server nginx tomcat10 apache2 mariadb")
         }

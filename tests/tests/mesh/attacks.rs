@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use baton_host::keys::{self, KeyFile, MeshFile};
-use baton_node::net::{Net, NetConfig, NetEvent, OPEN_WITHIN};
+use baton_net::{Net, NetConfig, NetEvent, OPEN_WITHIN};
 use baton_protocol::artifact::header::{ChunkRef, Header, SignedHeader};
 use baton_protocol::codec;
 use baton_protocol::consensus::{CommittedEntry, VoterSet};

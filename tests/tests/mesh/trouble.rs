@@ -242,6 +242,8 @@ fn a_damaged_release_is_repaired_before_a_rollback_by_scrub_and_from_its_directo
     (0..3).for_each(|at| damage(&mesh, at));
     let refused = mesh.cli(0, &["scrub", "--timeout", "1s"]).code(4).stderr;
     assert!(refused.contains("baton release seed DIR --version v1"), "{refused}");
+    let diagnosis = mesh.cli(0, &["doctor"]).stdout;
+    assert!(diagnosis.contains("release web v1 has damage in"), "{diagnosis}");
     std::fs::rename(&source, mesh.dir().join("v1")).unwrap();
     command(DISTRIBUTION, "baton release seed").run_in(&mesh).code(0);
     mesh.cli(0, &["rollout", "rollback", "-g", "web"]).code(0);

@@ -61,14 +61,14 @@ fn in_cycles(mut graph: Graph) -> Graph {
 fn the_folders_of_node_have_no_cycle() {
     let mut graph = graph("node/src/", "crate::");
     assert_eq!(in_cycles(graph.clone()), Graph::new());
-    graph.get_mut("net").unwrap().insert("driver".to_owned());
-    assert!(in_cycles(graph).contains_key("net"), "a cycle would be seen");
+    graph.get_mut("disk").unwrap().insert("driver".to_owned());
+    assert!(in_cycles(graph).contains_key("disk"), "a cycle would be seen");
 }
 
 #[test]
 fn the_driver_knows_neither_the_api_nor_what_is_built_on_it() {
     let imports = &graph("node/src/", "crate::")["driver"];
-    assert!(imports.contains("net"), "{imports:?}");
+    assert!(imports.contains("disk"), "{imports:?}");
     for forbidden in ["server", "web", "monitor"] {
         assert!(!imports.contains(forbidden), "the driver imports {forbidden}");
     }

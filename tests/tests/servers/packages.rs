@@ -2,7 +2,7 @@
 
 use baton_tests::guide::command;
 use baton_tests::lab::{Lab, Server, System};
-use baton_tests::programs::baton;
+use baton_tests::programs::{baton, run};
 
 const GUIDE: &str = include_str!("../../../docs/reference/install.md");
 
@@ -181,4 +181,12 @@ fn baton_install_fails_if_the_daemon_does_not_start() {
     web.output("systemctl unmask baton && sed -i '1i lisen = 1' /etc/baton/node.toml");
     let said = web.shell("./baton install").code(1).stderr;
     assert!(said.contains("its daemon does not start") && said.contains("lisen"), "{said}");
+}
+
+/// Only a machine with a newer glibc can fail this, such as one with Debian 13 or Ubuntu 24.04.
+#[test]
+fn the_binary_needs_no_newer_glibc_than_rhel_9_has() {
+    let headers = run(std::process::Command::new("objdump").arg("-p").arg(baton())).code(0).stdout;
+    let minor = |line: &str| line.split_once("GLIBC_2.")?.1.parse::<u32>().ok();
+    assert!(headers.lines().filter_map(minor).max() <= Some(34), "{headers}");
 }

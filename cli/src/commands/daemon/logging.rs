@@ -15,7 +15,8 @@ use tracing_subscriber::registry::LookupSpan;
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
 /// Beginnings of targets as filters name them, and as the code that logs has them.
-const MOVED: [(&str, &str); 7] = [
+const MOVED: [(&str, &str); 8] = [
+    ("baton_node::net", "baton_net"),
     ("baton_node::balancer", "baton_balancer"),
     ("baton_node::service", "baton_service"),
     ("baton_node::store", "baton_host::store"),

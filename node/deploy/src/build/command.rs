@@ -24,11 +24,14 @@ const CACHE: &str = "baton";
 /// Script around each step. systemd counts an end by SIGTERM as a success, and the trap makes it a failure.
 const SCRIPT: &str = r#"exec 2>&1; trap 'exit 143' TERM; "$@" || exit"#;
 
-/// End of that script for the last step.
+/// Actions of `find` at the end of the last step, for each link with an absolute path.
 ///
 /// A release has no links to files outside of it. A virtual environment has one to the system's Python, so such links become
 /// copies. The build's own user makes them, because root must not follow a link of the build.
-const COPY_LINKED: &str = r#"find . -type l -lname '/*' -xtype f -exec sh -c 'cp "$1" "$1~" && mv -f "$1~" "$1"' sh {} \;"#;
+const COPY_LINKED: &str = r#"-xtype f -exec sh -c 'cp "$1" "$1~" && mv -f "$1~" "$1"' sh {} \;"#;
+
+/// Actions before those, with runtimes. Another group sees the same release at another place, so links within it become relative.
+const MAKE_RELATIVE: &str = r#"-lname "$PWD/*" -exec sh -c 'for link; do ln -sfnr "$(readlink "$link")" "$link"; done' sh {} + -o"#;
 
 /// Restrictions of a build.
 const SETTINGS: [&str; 15] = [
@@ -100,7 +103,9 @@ impl<'a> Shell<'a> {
         let mut settings = Vec::from_iter(SETTINGS.map(str::to_owned));
         settings.extend(self.confinement().into_iter().chain(self.own_settings(files)));
         if step == Step::Build {
-            script = format!("{script}\n{COPY_LINKED}");
+            let relative = if self.runtimes.is_some() { MAKE_RELATIVE } else { "" };
+            script =
+                format!("{script}\nfind . -type l -lname '/*' \\( {relative} {COPY_LINKED} \\)");
             settings.push(format!("Environment=BATON_VERSION={}", job.version));
             settings.extend(job.commit.map(|commit| format!("Environment=BATON_COMMIT={commit}")));
         }

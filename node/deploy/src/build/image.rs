@@ -16,6 +16,7 @@ use super::layers::Layers;
 use super::unit::{self, Job};
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
+use baton_api::systemctl::systemctl;
 use baton_files::access::Access;
 use baton_files::engine::Engine;
 use baton_files::runnable::SERVICE_FILE;
@@ -167,7 +168,7 @@ impl<'a> ImageBuild<'a> {
                 ));
             }
         }
-        let mut layers = Layers::open(engine, job.group).await?;
+        let mut layers = Layers::open(engine, job.group, job.is_clean).await?;
         // Engines allow fewer names than baton.
         let tag = format!("baton-build:{}", blake3::hash(job.group.as_str().as_bytes()).to_hex());
         let mut words = Vec::from_iter(SCRIPT.map(str::to_owned));
@@ -183,6 +184,9 @@ impl<'a> ImageBuild<'a> {
         if !job.has_logins {
             settings.extend(without_logins(&handed_to_engine(job.group)).map_err(Failed::error)?);
         }
+        if job.is_clean {
+            self.pull_bases(caller, &settings).await?;
+        }
         let built = unit::run(caller, job, &settings, &words, |line| layers.follow(line)).await;
         let place = match built {
             Ok(()) => self.save(&tag, definition).await,
@@ -192,6 +196,39 @@ impl<'a> ImageBuild<'a> {
             caller.console.warn(&format!("warning: old layers of builds stay in {engine}: {why}"));
         }
         place
+    }
+
+    /// Fetches the base images again. The engines' own `--pull` would refuse a base that was made on this server.
+    async fn pull_bases(&self, caller: &Caller, settings: &[String]) -> Result<(), Failed> {
+        let program = self.engine.program().map_err(Failed::error)?.display().to_string();
+        let arguments = self.recipe.args.iter().filter_map(|(name, value)| {
+            Some((name.clone(), value.as_ref().or(self.variables.get(name))?.clone()))
+        });
+        for image in self.dockerfile.images(&arguments.collect()) {
+            // The build itself fetches an image that the engine lacks.
+            let format = "--format={{range .RepoDigests}}{{println .}}{{end}}";
+            let Ok(origins) = self.engine.ask(&["image", "inspect", format, "--", &image]).await
+            else {
+                continue;
+            };
+            if origins.split_whitespace().all(|origin| origin.starts_with("localhost/")) {
+                caller.console.warn(&format!("warning: the image {image} comes from no registry, so a new server would lack it"));
+                continue;
+            }
+            // With the prefix, podman takes no name for a path on this server.
+            let name = match self.engine {
+                Engine::Docker => image.clone(),
+                Engine::Podman => format!("docker://{image}"),
+            };
+            let words = SCRIPT.into_iter().chain([&program, "pull", "--", &name]);
+            let words = Vec::from_iter(words.map(str::to_owned));
+            if unit::run(caller, self.job, settings, &words, |_| {}).await.is_err() {
+                caller.console.warn(&format!("warning: the image {image} cannot be fetched, so this build takes the copy on this server, which may be old"));
+                // The build needs the name of the unit. This fails if systemd has dropped it already.
+                let _ = systemctl(&["reset-failed", &unit_of(self.job.group)]);
+            }
+        }
+        Ok(())
     }
 
     /// Names the variables that do not arrive where the Dockerfile or the person expects them.

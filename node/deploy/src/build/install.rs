@@ -8,12 +8,13 @@ use std::path::Path;
 use baton_protocol::baton_toml::runtime::DIRECTORY;
 use baton_protocol::baton_toml::service::Install;
 
+use super::clean_home::CleanHome;
 use super::command::{Shell, Step};
+use super::compiler_caches::{self, CompilerCaches};
 use super::installed::{self, Installed, Loan};
 use super::{runtime, sources};
 use baton_api::exit::Failed;
 use baton_files::access::Access;
-use baton_files::paths::INSTALLED;
 use baton_host::user;
 
 /// Places that change with the programs and libraries of the system, against which extensions are compiled.
@@ -26,28 +27,65 @@ const OF_SYSTEM: [&str; 6] = [
     "/usr/local/bin",
 ];
 
-/// Puts the runtimes and the dependencies among the sources, if the build has any. `variables` changes with their values.
+/// Puts the runtimes, the dependencies and the compilers' caches among the sources, if the build has any. `variables` changes with their values.
 pub(super) async fn provide(
     shell: &Shell<'_>,
     install: Option<&Install>,
+    command: &[String],
     variables: &str,
-) -> Result<Option<Loan>, Failed> {
+) -> Result<(Option<Loan>, CompilerCaches), Failed> {
     let Shell { caller, job, .. } = shell;
-    let kept = Installed(Path::new(INSTALLED).join(job.group.as_str()));
-    let failed = |error: io::Error| {
-        let failed = Failed::refused(format!("the build failed: {}: {error}", kept.0.display()));
-        runtime::with_advice(failed, &Default::default())
-    };
-    if install.is_none() && shell.runtimes.is_none() {
-        return installed::remove(&kept.0).map(|()| None).map_err(failed);
+    let kept = Installed(installed::directory_of(job.group).map_err(failed)?);
+    let mut caches = CompilerCaches::find(&kept.0, job.checkout).map_err(failed)?;
+    let home = CleanHome::new(shell.home(), &kept.0);
+    home.roll_back().map_err(failed)?;
+    if job.is_clean {
+        home.begin().map_err(failed)?;
     }
-    let new = kept.0.join("new");
-    Access::Private
-        .directory(INSTALLED)
-        .and_then(|()| Access::Private.directory(&kept.0))
-        .and_then(|()| installed::remove(&new))
-        .and_then(|()| Access::Public.new_directory(&new))
+    let (mut loan, mut key) = (None, String::new());
+    if install.is_none() && shell.runtimes.is_none() {
+        if job.is_clean {
+            compiler_caches::discard(&kept.0).map_err(failed)?;
+        }
+        kept.clear().and_then(|()| home.commit()).map_err(failed)?;
+    } else {
+        // If the home does not come back now, it does in the next build.
+        key = ensure(shell, &kept, install, variables)
+            .await
+            .inspect_err(|_| drop(home.roll_back()))?;
+        caller.step("deleting the earlier downloads", || home.commit()).map_err(failed)?;
+        if shell.runtimes.is_some() {
+            installed::remove(&job.checkout.join(DIRECTORY)).map_err(failed)?;
+        }
+        loan = Some(
+            caller
+                .step("copying the installed files", || kept.lend(job.checkout))
+                .map_err(failed)?,
+        );
+    }
+    // Compilers miss some changes: a variable that a plugin has put into the code, or a patched dependency of the same version.
+    let owner = user::id(&shell.user).map_err(failed)?;
+    caches
+        .restore(&format!("{:?}", (key, command, variables, owner, shell.directory)))
         .map_err(failed)?;
+    Ok((loan, caches))
+}
+
+fn failed(error: io::Error) -> Failed {
+    let failed = Failed::refused(format!("the build failed: /var/cache/baton: {error}"));
+    runtime::with_advice(failed, &Default::default())
+}
+
+/// Installs the runtimes and the dependencies, unless they are `kept`. Returns the hash of their inputs.
+async fn ensure(
+    shell: &Shell<'_>,
+    kept: &Installed,
+    install: Option<&Install>,
+    variables: &str,
+) -> Result<String, Failed> {
+    let Shell { caller, job, .. } = shell;
+    let new = kept.0.join("new");
+    installed::remove(&new).and_then(|()| Access::Public.new_directory(&new)).map_err(failed)?;
     let inputs = install.map_or(Ok(Vec::new()), |it| inputs(job.checkout, it))?;
     installed::copy(job.checkout, &new, &inputs).map_err(failed)?;
     let (files, owner) = (sources::hash(&new)?, user::id(&shell.user).map_err(failed)?);
@@ -64,9 +102,6 @@ pub(super) async fn provide(
             ))
             .to_string()
     };
-    if job.is_clean {
-        installed::remove(&shell.home().join(runtime::KEPT)).map_err(failed)?;
-    }
     if job.is_clean || !kept.has(&key()) {
         caller.step("making room for the installation", || kept.drop_spare()).map_err(failed)?;
         if install.is_some() {
@@ -83,6 +118,7 @@ pub(super) async fn provide(
             )));
             return Err(failed);
         }
+        compiler_caches::discard(&kept.0).map_err(failed)?;
         caller.step("storing the installation", || kept.put(&new, &key())).map_err(failed)?;
     } else if install.is_some() {
         caller.tell(|| {
@@ -90,11 +126,7 @@ pub(super) async fn provide(
                 .to_owned()
         });
     }
-    installed::remove(&new).map_err(failed)?;
-    if shell.runtimes.is_some() {
-        installed::remove(&job.checkout.join(DIRECTORY)).map_err(failed)?;
-    }
-    caller.step("copying the installed files", || kept.lend(job.checkout)).map(Some).map_err(failed)
+    installed::remove(&new).map(|()| key()).map_err(failed)
 }
 
 /// Returns the paths of `install_from` that the project has, with the links on their way, and the targets of these within it.

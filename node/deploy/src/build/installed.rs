@@ -6,7 +6,7 @@
 //!
 //! All of this runs as root, while no process of the build is left, and follows no link.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
@@ -15,11 +15,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use baton_protocol::codec;
-use baton_protocol::id::BootId;
-use ignore::WalkBuilder;
+use baton_protocol::id::{BootId, GroupName};
 use serde::{Deserialize, Serialize};
 
 use baton_files::access::Access;
+use baton_files::parallel;
+use baton_files::paths::INSTALLED;
 use baton_files::stamp::Stamp;
 use baton_host::{clock, kernel};
 
@@ -28,6 +29,7 @@ const ORIGINAL: &str = "original";
 const KEY: &str = "key";
 const SPARE: &str = "spare";
 const MARKS: &str = "marks";
+const TRASH: &str = "trash";
 
 /// Paths for one call of `cp`.
 const COPIED_AT_ONCE: usize = 256;
@@ -50,7 +52,7 @@ impl Mark {
 }
 
 /// Marks of a *top* and of all entries below it, by their paths in the project. A top moves as a whole, such as `node_modules`.
-type Marks = BTreeMap<OsString, Mark>;
+type Marks = HashMap<OsString, Mark>;
 
 /// Directory with what is installed for one group. Only root can enter it.
 pub(super) struct Installed(pub PathBuf);
@@ -62,6 +64,13 @@ pub(super) struct Loan {
     tops: BTreeMap<OsString, Marks>,
 }
 
+/// Returns the directory of a group, and makes it if necessary.
+pub(super) fn directory_of(group: &GroupName) -> io::Result<PathBuf> {
+    let directory = Path::new(INSTALLED).join(group.as_str());
+    Access::Private.directory(INSTALLED)?;
+    Access::Private.directory(&directory).map(|()| directory)
+}
+
 impl Installed {
     /// Returns whether the original is whole, and was made from the inputs that `key` stands for.
     pub(super) fn has(&self, key: &str) -> bool {
@@ -70,13 +79,28 @@ impl Installed {
 
     /// Adds the number of the original's entries to a key. A person or a cleanup by age may have deleted some.
     fn with_count(&self, key: &str) -> String {
-        let entries = WalkBuilder::new(self.0.join(ORIGINAL)).standard_filters(false).build();
-        format!("{key} {}", entries.flatten().count())
+        let counts = parallel::descend(self.0.join(ORIGINAL), |directory| {
+            let mut entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
+            let count = entries.len();
+            entries.retain(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+            io::Result::Ok((entries.iter().map(fs::DirEntry::path).collect(), count))
+        });
+        format!("{key} {}", counts.map_or(0, |counts| 1 + counts.iter().sum::<usize>()))
     }
 
     /// Deletes the spare copy. The original stays, in case the next installation fails.
     pub(super) fn drop_spare(&self) -> io::Result<()> {
         [MARKS, SPARE].iter().try_for_each(|name| remove(&self.0.join(name)))
+    }
+
+    /// Makes the next build install anew.
+    pub(super) fn invalidate(&self) -> io::Result<()> {
+        remove(&self.0.join(KEY))
+    }
+
+    /// Deletes both copies.
+    pub(super) fn clear(&self) -> io::Result<()> {
+        [KEY, MARKS, SPARE, ORIGINAL].iter().try_for_each(|name| remove(&self.0.join(name)))
     }
 
     /// Makes the directory of a finished installation the original, after [`Self::drop_spare`].
@@ -118,10 +142,9 @@ impl Installed {
             missing.extend(intact.is_empty().then(|| top.clone()));
             copy(&original, checkout, &missing)?;
             for path in missing {
-                walk(checkout, &path, |path, found| {
-                    marks.insert(path.to_owned(), Mark::of(found));
-                    Ok(true)
-                })?;
+                marks.extend(walk(checkout, &path, |path, found| {
+                    Ok((Some((path.to_owned(), Mark::of(found))), true))
+                })?);
             }
             loan.tops.insert(top, marks);
         }
@@ -159,53 +182,52 @@ pub(super) fn is_inside(directory: &Path, path: impl AsRef<Path>) -> bool {
     path.as_ref().ancestors().skip(1).all(|it| is_directory(&directory.join(it)))
 }
 
-fn is_directory(path: &Path) -> bool {
+pub(super) fn is_directory(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|it| it.is_dir())
 }
 
 /// Returns the highest entries of the original that are not directories in both.
 fn tops(original: &Path, checkout: &Path) -> io::Result<Vec<OsString>> {
-    let mut tops = Vec::new();
     walk(original, OsStr::new(""), |path, found| {
         // Stale packages of a laptop would hide those of the lock file.
         let is_shared = found.is_dir()
             && !Path::new(path).ends_with("node_modules")
             && is_directory(&checkout.join(path));
-        tops.extend((!is_shared).then(|| path.to_owned()));
-        Ok(is_shared)
-    })?;
-    Ok(tops)
+        Ok(((!is_shared).then(|| path.to_owned()), is_shared))
+    })
 }
 
 /// Deletes the entries of a top that differ from their marks, and returns the others.
-fn prune(directory: &Path, top: &OsStr, marks: &Marks) -> io::Result<BTreeSet<OsString>> {
-    let mut intact = BTreeSet::new();
-    walk(directory, top, |path, found| match marks.get(path) == Some(&Mark::of(found)) {
-        true => Ok(intact.insert(path.to_owned())),
-        false => remove(&directory.join(path)).map(|()| false),
-    })?;
-    Ok(intact)
+fn prune(directory: &Path, top: &OsStr, marks: &Marks) -> io::Result<HashSet<OsString>> {
+    let intact =
+        walk(directory, top, |path, found| match marks.get(path) == Some(&Mark::of(found)) {
+            true => Ok((Some(path.to_owned()), true)),
+            false => remove(&directory.join(path)).map(|()| (None, false)),
+        });
+    intact.map(HashSet::from_iter)
 }
 
-/// Visits `top`, if it exists, and the entries of each directory for which `visit` returns true.
-fn walk(
+/// Visits `top`, if it exists, on several threads. `visit` returns its result for an entry, and whether to go on below it.
+fn walk<T: Send>(
     directory: &Path,
     top: &OsStr,
-    mut visit: impl FnMut(&OsStr, &Metadata) -> io::Result<bool>,
-) -> io::Result<()> {
-    let mut left = match directory.join(top).symlink_metadata() {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        found => vec![(PathBuf::from(top), found?)],
+    visit: impl Fn(&OsStr, &Metadata) -> io::Result<(Option<T>, bool)> + Sync,
+) -> io::Result<Vec<T>> {
+    let found = match directory.join(top).symlink_metadata() {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        found => found?,
     };
-    while let Some((path, found)) = left.pop() {
-        if visit(path.as_os_str(), &found)? && found.is_dir() {
-            for entry in fs::read_dir(directory.join(&path))? {
+    let results = parallel::descend((PathBuf::from(top), found), |(path, found)| {
+        let ((result, descends), mut children) = (visit(path.as_os_str(), found)?, Vec::new());
+        if descends && found.is_dir() {
+            for entry in fs::read_dir(directory.join(path))? {
                 let entry = entry?;
-                left.push((path.join(entry.file_name()), entry.metadata()?));
+                children.push((path.join(entry.file_name()), entry.metadata()?));
             }
         }
-    }
-    Ok(())
+        io::Result::Ok((children, result))
+    })?;
+    Ok(results.into_iter().flatten().collect())
 }
 
 /// Copies paths from one directory to the same places in another, with their owners, modes and times.
@@ -229,6 +251,13 @@ pub(super) fn copy(from: &Path, to: &Path, paths: &[impl AsRef<OsStr>]) -> io::R
     Ok(())
 }
 
+/// Removes whatever is at a path in one step, by way of a group's directory. A tool would trust the rest of an interrupted deletion.
+pub(super) fn discard(directory: &Path, path: &Path) -> io::Result<()> {
+    let trash = directory.join(TRASH);
+    remove(&trash)?;
+    remove(if fs::rename(path, &trash).is_ok() { &trash } else { path })
+}
+
 /// Removes whatever is at a path.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let removed = if is_directory(path) { fs::remove_dir_all(path) } else { fs::remove_file(path) };
@@ -236,7 +265,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use proptest::prelude::*;
     use proptest::sample::select;
 
@@ -262,7 +291,7 @@ mod tests {
         "echo secret >lock",
     ];
 
-    fn run(directory: &Path, script: &str) -> String {
+    pub fn run(directory: &Path, script: &str) -> String {
         fs::create_dir_all(directory).unwrap();
         let ended =
             Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();

@@ -59,8 +59,12 @@ struct Image {
 }
 
 impl Layers {
-    /// Begins a build, after it has removed what an interrupted one has left.
-    pub(super) async fn open(engine: Engine, group: &GroupName) -> Result<Self, Failed> {
+    /// Begins a build, after it has removed what an interrupted one has left. A clean build also gets empty cache mounts.
+    pub(super) async fn open(
+        engine: Engine,
+        group: &GroupName,
+        is_clean: bool,
+    ) -> Result<Self, Failed> {
         let layers =
             Self { engine, group: group.clone(), begun: Timestamp::now(), used: BTreeSet::new() };
         let scratch = layers.scratch();
@@ -71,7 +75,7 @@ impl Layers {
             entries.map_err(|it| Failed::error(format!("{}: {it}", scratch.display())))?.flatten()
         {
             // podman keeps the directories of `RUN --mount=type=cache` there.
-            if !entry.file_name().to_string_lossy().starts_with("buildah-cache") {
+            if is_clean || !entry.file_name().to_string_lossy().starts_with("buildah-cache") {
                 let _ = std::fs::remove_dir_all(entry.path());
             }
         }
@@ -83,7 +87,11 @@ impl Layers {
 
     /// Returns the directory for the engine's temporary files.
     pub(super) fn scratch(&self) -> PathBuf {
-        PathBuf::from(DIRECTORY).join(self.group.as_str())
+        Self::scratch_of(&self.group)
+    }
+
+    pub(super) fn scratch_of(group: &GroupName) -> PathBuf {
+        PathBuf::from(DIRECTORY).join(group.as_str())
     }
 
     /// Returns the label that each stage must get, if any.
@@ -148,7 +156,7 @@ impl Layers {
 
     /// Returns the list of a group, and its scratch directory.
     pub(super) fn places(group: &GroupName) -> [PathBuf; 2] {
-        [Self::list_file(group), PathBuf::from(DIRECTORY).join(group.as_str())]
+        [Self::list_file(group), Self::scratch_of(group)]
     }
 
     async fn list<T: DeserializeOwned>(&self, words: &[&str]) -> Result<Vec<T>, String> {

@@ -6,11 +6,15 @@
 //! * `command`, `image`: the two kinds of builds; `layers`: removes what an engine no longer needs
 //! * `needs`: asks the servers beforehand; `runtime`: installs those of `[runtime]`
 //! * `install`: the step for runtimes and dependencies; `installed`: keeps its result for later builds
+//! * `compiler_caches`: keeps those among the sources; `cache_limit`: bounds all caches; `clean_home`: hides them from a clean build
 //! * `inspection`: asks the framework of a finished build for its settings
 //! * `unit`: runs either kind, within limits; `guard`: cleans up after it; `taint`: forgets what a revoked key has left
 
+mod cache_limit;
 pub mod caches;
+mod clean_home;
 mod command;
+mod compiler_caches;
 mod earlier;
 mod guard;
 mod image;
@@ -278,8 +282,6 @@ async fn make(
     needs::check(caller, group, file, build).await?;
     let mut guard = Guard::start(group, checkout)?;
     let taint = Taint::begin(caller, group, key).await?;
-    let (is_clean, has_logins) =
-        (is_clean || taint.is_revoked, key.is_none_or(Credential::manages_builders));
     let variables = take_variables(caller, group).await?;
     if caller.client.builds(&group).await?.variables != record.variables {
         let message =
@@ -296,17 +298,19 @@ async fn make(
         commit,
         variables,
         timeout: build.timeout,
-        is_clean,
-        has_logins,
+        is_clean: is_clean || taint.is_revoked,
+        has_logins: key.is_none_or(Credential::manages_builders),
     };
-    let (begun, mut loan) = (Instant::now(), None);
+    let (begun, mut loan, mut caches) = (Instant::now(), None, None);
     let built = match &build.recipe {
         Recipe::Command { command, install, .. } => {
             caller.tell(|| format!("building {service} in {}", directory.display()));
             let steps = async {
                 let shell = Shell::new(caller, &job, &directory, tools).await?;
                 let variables = serde_json::to_string(&record.variables).map_err(Failed::error)?;
-                loan = install::provide(&shell, install.as_ref(), &variables).await?;
+                let (lent, restored) =
+                    install::provide(&shell, install.as_ref(), command, &variables).await?;
+                (loan, caches) = (lent, Some(restored));
                 let runtimes = shell.run(Step::Build, checkout, command).await?;
                 if let Some(spec) = file.spec.as_ref().filter(|_| build.output().is_none()) {
                     inspection::run(&shell, spec).await;
@@ -316,6 +320,9 @@ async fn make(
             steps.await.map(|it| (None, it))
         }
         Recipe::Image(recipe) => {
+            installed::directory_of(group)
+                .and_then(|kept| compiler_caches::discard(&kept))
+                .map_err(Failed::error)?;
             let build = ImageBuild::of(caller, &job, recipe)?;
             caller.tell(|| {
                 format!("building {service} from {}, with {}", recipe.dockerfile, build.engine)
@@ -324,6 +331,14 @@ async fn make(
         }
     };
     guard.stop_build().await;
+    // The caches also stay after a failure, because the next attempt usually corrects one line.
+    let keep_caches =
+        || caches.map_or(Ok(()), |caches| caches.save()).and(cache_limit::enforce(caller, group));
+    if let Err(error) = caller.step("keeping the caches", keep_caches) {
+        caller.console.warn(&format!(
+            "warning: the next build may lack its caches in /var/cache/baton: {error}"
+        ));
+    }
     let (place, runtimes) = match built {
         Ok(built) => built,
         Err(failed) => return Err(with_withheld(caller, group, &build.recipe, failed).await),

@@ -73,10 +73,9 @@ fi
 [ "$step" = build ] || exit 0
 
 # Another group sees the same release at another place. Without the line, Python finds its runtime by the links.
-find . -type l -lname "$PWD/*" -exec sh -c 'for link; do ln -sfnr "$(readlink "$link")" "$link"; done' sh {} +
-find . -maxdepth 5 -name pyvenv.cfg -exec sed -i "\\|^home = $runtime|d" {} +
+find . -maxdepth 5 \( -name node_modules -o -name site-packages \) -prune -o -name pyvenv.cfg -exec sed -i "\\|^home = $runtime|d" {} +
 # These lines run the Python beside a script, which takes them for a text without effect.
 first="#!/bin/sh\\n'''exec' \"\$(dirname \"\$(readlink -f \"\$0\")\")/python3\" \"\$0\" \"\$@\"\\n' '''"
 # shellcheck disable=SC2016
-find . -maxdepth 6 -name node_modules -prune -o -path '*/bin/*' -type f -size -1024k -exec grep -lIZ "^#!$PWD/.*/bin/python[0-9.]*\$" {} + |
+find . -maxdepth 6 \( -name node_modules -o -name site-packages \) -prune -o -path '*/bin/*' -type f -size -1024k -exec grep -lIZ "^#!$PWD/.*/bin/python[0-9.]*\$" {} + |
   xargs -0r sh -ec 'for file; do [ ! -e "${file%/*}/python3" ] || sed -i "$0" "$file"; done' "1s|^#!$PWD/.*|$first|"

@@ -55,7 +55,9 @@ async fn deploy(
     let accepted = if builder.is_here {
         let steps = async {
             let release = release::make(caller, &request, source, Maker::Job(upload)).await?;
-            roll_out(caller, &request, &Chosen::named(&release)).await
+            let accepted = roll_out(caller, &request, &Chosen::named(&release.id)).await;
+            release.finish().await;
+            accepted
         };
         tokio::select! {
             biased;
@@ -91,7 +93,7 @@ async fn make_for_key(
         allow_downtime,
         ..Request::of(".".to_owned(), group)
     };
-    release::make(caller, &request, source, Maker::JobOfKey(job, key)).await
+    Ok(release::make(caller, &request, source, Maker::JobOfKey(job, key)).await?.finish().await)
 }
 
 async fn cancellation(job: Job) -> Failed {

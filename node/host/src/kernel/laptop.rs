@@ -47,6 +47,7 @@ unsupported! {
     punch_hole(&File, Range<u64>) -> io::Result<()>;
     share_blocks(&File, &File) -> io::Result<()>;
     open_entry(&Path) -> io::Result<File>;
+    open_below(&File, &Path) -> io::Result<File>;
     mount_id(&File) -> io::Result<u64>;
     make_pipe(&Path) -> rustix::io::Result<()>;
     resize_pipe(impl AsFd, usize) -> io::Result<()>;

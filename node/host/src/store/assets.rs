@@ -33,10 +33,13 @@ impl Store {
     ) -> Result<Vec<ReleaseId>, StoreError> {
         let manifest = self.manifest(new)?;
         let directories = manifest.service().map(|spec| spec.assets.as_slice()).unwrap_or_default();
+        let tops = Vec::from_iter(
+            directories.iter().filter_map(|path| path.components().next()).map(Path::new),
+        );
         let mut grown = Vec::new();
         for (from, to) in [(old, new), (new, old)] {
             if self.link_assets(directories, from, to)? {
-                self.refresh_mountable(to)?;
+                self.refresh_trees(&self.release_dir(to)?, &tops)?;
                 grown.push(to);
             }
         }

@@ -11,11 +11,14 @@ use std::path::Path;
 
 use baton_protocol::artifact::chunker::Params;
 use baton_protocol::artifact::header::ChunkRef;
+use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
 
 use super::disk;
+use crate::anchor::Anchor;
 use baton_files::error::At;
 use baton_files::error::{SourceError, StoreError};
 use baton_files::parallel;
+use baton_files::stamp::Stamp;
 
 /// Size of a segment, in chunks of the largest size. Some of its chunks are cut twice.
 const SEGMENT_CHUNKS: u64 = if cfg!(test) { 6 } else { 256 };
@@ -42,6 +45,33 @@ struct Copying<'a> {
     params: Params,
 }
 
+/// Copies a file of one small chunk, as most files of a release are, and gives it its mode. Returns its entry with that chunk, or
+/// `None` for anything that needs [`copy_and_cut`].
+pub(super) fn copy_small(
+    (originals, source): (&Anchor, &Path),
+    (copies, tree): (&Anchor, &Path),
+    ManifestEntry { path, kind }: &ManifestEntry,
+    listed: Stamp,
+    params: Params,
+) -> Result<Option<ManifestEntry>, StoreError> {
+    let EntryKind::File { mode, size, .. } = *kind else { return Ok(None) };
+    if !(1..params.min().min(disk::WRITEBACK_BYTES_MIN) as u64).contains(&size) {
+        return Ok(None);
+    }
+    let from = &source.join(path);
+    let original = originals.open_file(path).at("read", from)?;
+    let bytes = read(&original, from, 0, size as usize)?;
+    let is_as_listed = Stamp::of(&original.metadata().at("look at", from)?) == listed;
+    if !is_as_listed || !disk::suits_one_write(mode, &bytes) {
+        return Ok(None);
+    }
+    if let Err(error) = disk::write_whole(copies, path, mode, &bytes) {
+        return Err(error).at("write", &tree.join(path));
+    }
+    let kind = EntryKind::File { mode, size, chunks: vec![ChunkRef::of(&bytes)] };
+    Ok(Some(ManifestEntry { path: path.clone(), kind }))
+}
+
 /// Copies a file of `size` bytes, and returns its chunks. Tells `progress` the bytes that are done, piece by piece.
 pub(super) fn copy_and_cut(
     from: &Path,
@@ -58,16 +88,6 @@ pub(super) fn copy_and_cut(
         true => Ok(()),
         false => Err(StoreError::source(from, SourceError::Changed)),
     };
-    // Most files of a release are a single chunk.
-    if (1..params.min() as u64).contains(&size) {
-        let bytes = read(&original, from, 0, size as usize)?;
-        if disk::is_zero(&bytes) {
-            disk::set_len(&copy, to, size)?; // a hole would not give the file its length
-        }
-        disk::write_at(&copy, to, 0, &bytes)?;
-        progress(size);
-        return check_unchanged().map(|()| vec![ChunkRef::of(&bytes)]);
-    }
     let is_shared = size > 0 && disk::share_blocks(&original, &copy, to);
     disk::set_len(&copy, to, size)?;
     let original = (!is_shared).then_some((&original, from));

@@ -7,13 +7,15 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
 
 use baton_protocol::artifact::path::SafePath;
+use rustix::fs::{AtFlags, unlinkat};
 
 #[cfg(test)]
 use super::power_cut::{Change, note};
 use crate::anchor::Anchor;
+use crate::hash_cache::HashCache;
 use crate::kernel;
 pub(super) use crate::kernel::await_writeback;
-use baton_files::access::Access;
+use baton_files::access::{Access, new_directory_in, new_file_with};
 use baton_files::error::{At, StoreError};
 use baton_files::file::{Replacement, Step};
 use baton_files::walk::entries;
@@ -65,6 +67,23 @@ pub(super) fn remove_file(path: &Path) -> Result<(), StoreError> {
     #[cfg(test)]
     note(Change::Remove(path.to_owned()));
     Ok(())
+}
+
+/// Removes the files below a directory, so that their other names keep their hashes.
+pub(super) fn remove_files(path: &Path, hashes: &HashCache) -> io::Result<()> {
+    fn remove_in(dir: &Anchor, hashes: &HashCache) -> io::Result<()> {
+        for entry in dir.entries()? {
+            let (name, kind) = (entry.file_name(), entry.file_type()?);
+            if kind.is_dir() {
+                remove_in(&Anchor::open(&dir.join(&name))?, hashes)?;
+            } else if kind.is_file() {
+                let unlink = || Ok(unlinkat(dir.file(), &name, AtFlags::empty())?);
+                hashes.unlink(dir, name.as_ref(), unlink)?;
+            }
+        }
+        Ok(())
+    }
+    remove_in(&Anchor::open(path)?, hashes)
 }
 
 /// Removes a directory with all its content, even where the modes in it forbid that.
@@ -130,6 +149,19 @@ pub(super) fn ensure_private_dir(path: &Path) -> Result<(), StoreError> {
     set_mode(path, PRIVATE_DIR)
 }
 
+/// Like [`ensure_private_dir`], for an entry of the open tree at `path`.
+pub(super) fn ensure_dir_in(
+    (tree, path): (&Anchor, &Path),
+    entry: &SafePath,
+) -> Result<(), StoreError> {
+    if new_directory_in(tree.file(), entry.as_ref()).is_err() {
+        return ensure_private_dir(&path.join(entry));
+    }
+    #[cfg(test)]
+    note(Change::MakeDir(path.join(entry), PRIVATE_DIR));
+    Ok(())
+}
+
 pub(super) fn set_mode(path: &Path, mode: u32) -> Result<(), StoreError> {
     fs::set_permissions(path, Permissions::from_mode(mode)).at("set the mode", path)?;
     #[cfg(test)]
@@ -160,6 +192,30 @@ pub(super) fn open_to_fill(path: &Path) -> Result<File, StoreError> {
     #[cfg(test)]
     note(Change::MakeFile(path.to_owned(), PRIVATE_FILE));
     Ok(file)
+}
+
+/// Makes a file of a closed tree with all its bytes and its final mode. It must not exist yet.
+pub(super) fn write_whole(
+    tree: &Anchor,
+    entry: &SafePath,
+    mode: u32,
+    bytes: &[u8],
+) -> io::Result<()> {
+    new_file_with(tree.file(), entry.as_ref(), mode)?.write_all_at(bytes, 0)?;
+    #[cfg(test)]
+    {
+        let path = tree.real_path().unwrap().join(entry);
+        note(Change::MakeFile(path.clone(), PRIVATE_FILE));
+        note(Change::SetMode(path.clone(), mode));
+        note(Change::Write(path, 0, bytes.to_vec()));
+    }
+    Ok(())
+}
+
+/// Returns whether [`write_whole`] suits a file. Zeros become a hole, larger files start their
+/// writeback early, and the daemon must still be able to read the file.
+pub(super) fn suits_one_write(mode: u32, bytes: &[u8]) -> bool {
+    bytes.len() < WRITEBACK_BYTES_MIN && mode & 0o400 != 0 && !is_zero(bytes)
 }
 
 /// Writes a small private file atomically. After a crash it has either all new bytes or its old content.
@@ -247,18 +303,15 @@ pub(super) fn hard_link(from: &Path, to: &Path) -> bool {
 }
 
 /// Like [`hard_link`], for the same entry of two trees.
-pub(super) fn link_entry(from: &Anchor, to: &Anchor, entry: &SafePath) -> bool {
+pub(super) fn link_entry(from: &Anchor, to: &Anchor, entry: &SafePath) -> io::Result<()> {
     let path = entry.as_str();
-    if let Err(error) = to.hard_link(from, path) {
-        tracing::trace!(path, %error, "no hard link");
-        return false;
-    }
+    to.hard_link(from, path)?;
     #[cfg(test)]
     note(Change::HardLink(
         from.real_path().unwrap().join(path),
         to.real_path().unwrap().join(path),
     ));
-    true
+    Ok(())
 }
 
 /// Lets `to` share the blocks of `from`; `false` if the file system cannot.

@@ -10,7 +10,7 @@
 //!   [`Store::seal`]: receive a release from the mesh; [`Store::reserve_portion`]: chunks that come before it
 //! * [`Store::export`], [`Store::import`]: a release in one file, from a machine that is in no mesh
 //! * [`Store::read_chunk`], [`Store::read_manifest_piece`]: serve a release to the mesh
-//! * [`Store::check`]: finds damage in a staged release; [`copy_release`]: its files for other uses
+//! * [`Store::check`], [`Store::scrub`]: find damage in a staged release; [`copy_release`]: its files for other uses
 //! * [`Store::set_current`], [`Store::retain`]: choose what runs, and remove releases
 
 mod assets;
@@ -32,10 +32,12 @@ mod prepare;
 mod readers;
 mod release_file;
 mod remove;
+mod scrub;
 mod seal;
 mod serve;
 mod stamps;
 mod tree;
+mod verify;
 mod writeback;
 
 use baton_files::access::Access;
@@ -60,7 +62,9 @@ pub use pack::{PackProgress, PackRequest, Packed};
 pub use partial::{Begun, Prepared};
 pub use release_file::ReleaseFile;
 pub use release_file::write_release;
+pub use verify::{digest, read_digest};
 
+use crate::hash_cache::HashCache;
 use baton_files::error::{At, StoreError};
 use baton_files::walk::entries;
 use files::Files;
@@ -77,12 +81,15 @@ const LOADED_MAX: usize = 4;
 pub struct Store {
     layout: Layout,
     files: Files,
+    hashes: HashCache,
     portions: portions::Portions,
     state: Mutex<State>,
     /// Lock that keeps those who serve a release away while it is on its way to the staged ones.
     moving: RwLock<()>,
     /// Lock that is held while retired releases are deleted.
     purging: Mutex<()>,
+    /// Lock that is held while a mountable tree is made or updated.
+    mirroring: Mutex<()>,
     /// Lock file, held as long as the store is open.
     _lock: File,
 }
@@ -151,8 +158,19 @@ impl Store {
         disk::sync_dir(&layout.root)?;
         let staged = staged_in(&layout)?;
         let state = Mutex::new(State { staged, ..State::default() });
-        let (files, portions, moving, purging) = Default::default();
-        let store = Self { layout, files, portions, state, moving, purging, _lock: lock };
+        let (files, portions, moving, purging, mirroring) = Default::default();
+        let hashes = HashCache::for_directory(&layout.releases());
+        let store = Self {
+            layout,
+            files,
+            hashes,
+            portions,
+            state,
+            moving,
+            purging,
+            mirroring,
+            _lock: lock,
+        };
         store.empty_trash()?;
         Ok(store)
     }

@@ -4,6 +4,7 @@
 //! them. A second tree beside them has the places, and a hard link to each file.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _, lchown, symlink};
@@ -12,11 +13,14 @@ use std::path::{Path, PathBuf};
 use baton_protocol::id::{GroupName, ReleaseId};
 
 use super::layout::TREE;
+use super::partial::locked;
 use super::{Store, disk};
-use crate::anchor::Anchor;
+use crate::anchor::{Anchor, Limits};
+use crate::hash_cache::HashCache;
 use baton_files::access::Access;
 use baton_files::error::At;
 use baton_files::error::StoreError;
+use baton_files::parallel;
 use baton_files::walk::entries;
 
 /// Beginning of the name of each such tree.
@@ -75,48 +79,79 @@ impl Store {
         if mountable.exists() {
             return Ok(mountable);
         }
+        // A task may ask for the tree while it is being made ahead.
+        let _mirroring = locked(&self.mirroring);
+        if mountable.exists() {
+            return Ok(mountable);
+        }
         // The next start of the daemon removes what a crash leaves under such a name.
         let new = self.layout.staging().join(format!("pack-{}", self.next_number()));
-        let made = self
-            .keeping_verified(release, || mirror(&tree, &new, &|_| false))
+        let made = mirror(&tree, &new, &self.hashes)
             .and_then(|()| places.iter().try_for_each(|(path, place)| place.make(&new.join(path))))
             .at("make the places of `persist` for", &tree)
             .and_then(|()| disk::sync_all(&new))
             .and_then(|()| disk::rename(&new, &mountable));
         if let Err(error) = made {
             let _ = disk::remove_tree(&new); // the first error says more
-            // A task may have made the same tree meanwhile.
-            return if mountable.exists() { Ok(mountable) } else { Err(error) };
+            return Err(error);
         }
         disk::sync_dir(&tree.with_file_name("")).map(|()| mountable)
     }
 
     /// Brings the mountable trees of a release up to date with its stored files: after a repair, a new owner or shared assets.
     pub fn refresh_mountable(&self, release: ReleaseId) -> Result<(), StoreError> {
-        refresh(&self.release_dir(release)?)
+        self.refresh_trees(&self.release_dir(release)?, &[Path::new("")])
+    }
+
+    /// Like [`Self::refresh_mountable`], for some entries at the top of the release in `dir`.
+    pub(super) fn refresh_trees(&self, dir: &Path, parts: &[&Path]) -> Result<(), StoreError> {
+        let _mirroring = locked(&self.mirroring);
+        let is_mountable = |it: &PathBuf| {
+            it.file_name().is_some_and(|it| it.to_string_lossy().starts_with(PREFIX))
+        };
+        for tree in entries(dir)?.into_iter().filter(is_mountable) {
+            for part in parts.iter().filter(|part| dir.join(TREE).join(part).exists()) {
+                mirror(&dir.join(TREE).join(part), &tree.join(part), &self.hashes)
+                    .at("update", &tree)?;
+            }
+        }
+        Ok(())
     }
 }
 
-/// Like [`Store::refresh_mountable`], for the release in `dir`.
-pub(super) fn refresh(dir: &Path) -> Result<(), StoreError> {
-    let is_mountable =
-        |it: &PathBuf| it.file_name().is_some_and(|it| it.to_string_lossy().starts_with(PREFIX));
-    // Removing a mount point would take the mount from a process that runs.
-    let is_place = |found: &Metadata| found.is_file() && found.len() == 0 && found.nlink() == 1;
-    let mut trees = entries(dir)?.into_iter().filter(is_mountable);
-    trees.try_for_each(|tree| mirror(&dir.join(TREE), &tree, &is_place).at("update", &tree))
+/// Gives `to` each entry of `from`. An entry of another kind stays, as it is a place.
+fn mirror(from: &Path, to: &Path, hashes: &HashCache) -> io::Result<()> {
+    let unfinished = parallel::descend((from.to_owned(), to.to_owned()), |(from, to)| {
+        let (names, source) = mirror_entry(from, to, hashes)?;
+        let children = names.iter().map(|name| (from.join(name), to.join(name))).collect();
+        io::Result::Ok((children, source.map(|source| (from.clone(), to.clone(), source))))
+    })?;
+    // Content comes before its directory, whose mode may forbid writes, and whose owner could put links there.
+    unfinished.iter().flatten().rev().try_for_each(|(from, to, source)| {
+        lchown(to, Some(source.uid()), Some(source.gid()))?;
+        fs::set_permissions(to, source.permissions())?;
+        super::readers::copy(from, to)
+    })
 }
 
-/// Gives `to` each entry of `from`. An entry of another kind stays, as it is a place.
-fn mirror(from: &Path, to: &Path, is_place: &dyn Fn(&Metadata) -> bool) -> io::Result<()> {
+/// Mirrors one entry, with the files in it. Returns the names in it that are left, and the facts of `from` if `to` is still to get its rights.
+fn mirror_entry(
+    from: &Path,
+    to: &Path,
+    hashes: &HashCache,
+) -> io::Result<(Vec<OsString>, Option<Metadata>)> {
+    // Removing a mount point would take the mount from a process that runs.
+    let is_place = |found: &Metadata| found.is_file() && found.len() == 0 && found.nlink() == 1;
     let (source, present) = (from.symlink_metadata()?, to.symlink_metadata().ok());
-    match present {
-        Some(it) if it.file_type() != source.file_type() || it.is_symlink() || is_place(&it) => {
-            return Ok(());
+    match &present {
+        Some(it) if it.file_type() != source.file_type() || it.is_symlink() || is_place(it) => {
+            return Ok(Default::default());
         }
         Some(it) if it.ino() == source.ino() || it.is_dir() => {}
         Some(_) => {
-            let new = to.with_file_name(".baton-new");
+            // Other threads replace other files of this directory.
+            let name = blake3::hash(to.as_os_str().as_encoded_bytes()).to_hex();
+            let new = to.with_file_name(format!(".baton-new-{name:.16}"));
             let _ = fs::remove_file(&new); // of a crash
             fs::hard_link(from, &new).and_then(|()| fs::rename(&new, to))?;
         }
@@ -124,24 +159,28 @@ fn mirror(from: &Path, to: &Path, is_place: &dyn Fn(&Metadata) -> bool) -> io::R
         None => fs::hard_link(from, to)?,
     }
     if !source.is_dir() {
-        return Ok(());
+        return Ok(Default::default());
     }
     let (open_from, open_to) = (Anchor::open(from)?, Anchor::open(to)?);
-    let inodes =
-        BTreeMap::from_iter(open_to.entries()?.iter().map(|it| (it.file_name(), it.ino())));
+    let listed = if present.is_some() { open_to.entries()? } else { Vec::new() };
+    let inodes = BTreeMap::from_iter(listed.iter().map(|it| (it.file_name(), it.ino())));
+    let mut left = Vec::new();
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let name = entry.file_name();
         // For nearly all files, the two listings tell enough.
         match (entry.file_type()?.is_dir(), inodes.get(&name)) {
-            (false, None) => open_to.hard_link(&open_from, &name)?,
+            (false, None) => {
+                hashes.link(&open_from, name.as_ref(), || open_to.hard_link(&open_from, &name))?;
+            }
             (false, Some(inode)) if *inode == entry.ino() => {}
-            _ => mirror(&from.join(&name), &to.join(&name), is_place)?,
+            _ => left.push(name),
         }
     }
-    lchown(to, Some(source.uid()), Some(source.gid()))?;
-    fs::set_permissions(to, source.permissions())?;
-    super::readers::copy(from, to)
+    // Only a directory that not everybody may use has a list of readers.
+    let limits = Limits::of(&source);
+    let has_rights = open_to.limits()? == limits && limits.mode & 0o005 == 0o005;
+    Ok((left, (!has_rights).then_some(source)))
 }
 
 /// Makes a directory and its parents, which everybody may read whatever the daemon's umask is.

@@ -36,13 +36,18 @@ impl Store {
             return Ok(());
         }
         let user = user::id(user).at("find the owner for", &tree)?;
+        let mut has_directory = false;
         for entry in restricted {
             let path = in_tree(&tree, &entry.path);
             let (EntryKind::File { mode, .. } | EntryKind::Dir { mode }) = entry.kind else {
                 continue;
             };
+            has_directory |= matches!(entry.kind, EntryKind::Dir { .. });
             let earlier = path.symlink_metadata().at("look at", &path)?.uid();
-            if ![0, user].contains(&earlier)
+            if earlier == user {
+                continue;
+            }
+            if earlier != 0
                 && let Err(error) = readers::add(&path, mode & RELEASE_MODE_BITS, earlier)
                 && let Some(other) = self.other_group_on(release, group)
             {
@@ -54,7 +59,8 @@ impl Store {
             }
             lchown(&path, Some(user), None).at("change the owner of", &path)?;
         }
-        Ok(())
+        // A tree that was made ahead shares the files, but has directories of its own.
+        if has_directory { self.refresh_mountable(release) } else { Ok(()) }
     }
 
     /// Returns another group than `group` that has a link to `release`.

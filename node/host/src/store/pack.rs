@@ -21,7 +21,7 @@ use baton_protocol::id::{ReleaseId, Sequence, ServiceName, Version};
 use baton_protocol::level::Level;
 use baton_protocol::time::UnixTime;
 
-use super::cut::{Offer, copy_and_cut};
+use super::cut::{Offer, copy_and_cut, copy_small};
 use super::layout::{HEADER, MANIFEST, TREE};
 use super::outlet::{LARGE_FILE_BYTES, Outlet, Portioner, WORTH_FROM_BYTES};
 use super::prepare::make_dirs;
@@ -188,14 +188,21 @@ impl Store {
         let predecessor = is_new.then(|| self.predecessor(&service, params)).flatten();
         let stamped = Vec::from_iter(found.entries.iter().zip(&found.stamps));
         let open = Anchor::open(&tree).at("open", &tree)?;
+        let originals = Anchor::open(source).at("open", source)?;
         let mut entries = parallel::map_items(&stamped, |(entry, stamp)| {
-            let linked = predecessor.as_ref().and_then(|it| it.link(entry, **stamp, &open));
-            Ok::<_, StoreError>(linked.inspect(|it| counter.add(1, size_of_entry(it))))
+            if let Some(earlier) = &predecessor
+                && let Some(equal) = earlier.equal(&originals, entry, **stamp)
+                && self.link_intact(&earlier.files, (&open, &tree), equal)?
+            {
+                counter.add(1, size_of_entry(equal));
+                return Ok(Some(equal.clone()));
+            }
+            Ok::<_, StoreError>(None)
         })?;
-        let linked = Vec::from_iter(entries.iter().map(Option::is_some));
+        let mut has_mode = Vec::from_iter(entries.iter().map(Option::is_some));
         // The largest files come first, so that their portions fill the links while the small ones are read.
         let unread =
-            found.entries.iter().enumerate().filter(|(at, _)| linked.get(*at) == Some(&false));
+            found.entries.iter().enumerate().filter(|(at, _)| has_mode.get(*at) == Some(&false));
         let (mut large, small): (Vec<_>, Vec<_>) =
             unread.partition(|(_, it)| size_of_entry(it) >= LARGE_FILE_BYTES);
         large.sort_by_key(|(_, it)| Reverse(size_of_entry(it)));
@@ -204,12 +211,21 @@ impl Store {
         let portioner = outlet.filter(|_| is_worth).map(|it| Portioner::new(self, it, &service));
         for (unread, portioner) in [(large, portioner), (small, None)] {
             let copied = parallel::map_items(&unread, |&(at, entry)| {
+                if let Some(stamp) = found.stamps.get(at)
+                    && let Some(copy) =
+                        copy_small((&originals, source), (&open, &tree), entry, *stamp, params)?
+                {
+                    counter.add(1, size_of_entry(entry));
+                    return Ok((at, copy, true));
+                }
                 let offer = |cuts: &[_]| {
                     portioner.iter().for_each(|it| it.offer(at, &in_tree(&tree, &entry.path), cuts))
                 };
-                copy_entry(source, &tree, entry, params, &counter, &offer).map(|it| (at, it))
+                copy_entry(source, &tree, entry, params, &counter, &offer)
+                    .map(|copy| (at, copy, false))
             })?;
-            for (at, entry) in copied {
+            for (at, entry, is_final) in copied {
+                has_mode.get_mut(at).into_iter().for_each(|mark| *mark = is_final);
                 entries.get_mut(at).map(|it| it.replace(entry));
             }
         }
@@ -271,7 +287,7 @@ impl Store {
             offer(&packed);
         }
         let staged = stamps::write(dir, (source, found), began)
-            .and_then(|()| self.stage(dir, packed.id, &packed.header, &packed.manifest, &linked));
+            .and_then(|()| self.stage(dir, packed.id, &packed.header, &packed.manifest, &has_mode));
         if staged.is_err() {
             self.state().offered.remove(&packed.id);
             self.files.close(packed.id);

@@ -8,25 +8,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
 
 use baton_protocol::artifact::dedup::{self, ChunkPlace};
 use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
 use baton_protocol::id::ServiceName;
 use baton_protocol::swarm::Bitmap;
 
-use super::check::{Finding, Verified, examine_open, good_offsets};
 use super::layout::{MANIFEST, TREE};
 use super::outlet::LARGE_FILE_BYTES;
-use super::owner::is_restricted;
-use super::partial::{Filled, locked};
+use super::partial::Filled;
 use super::tree::Tree;
+use super::verify::good_offsets;
 use super::{Store, disk, read_manifest};
 use crate::anchor::Anchor;
 use baton_files::error::StoreError;
 use baton_files::error::{At, in_tree};
 use baton_files::parallel;
-use baton_files::stamp::Stamp;
 
 /// Size from which a manifest is not read for the chunks of its release if fewer bytes than that are missing.
 const LARGE_MANIFEST_BYTES: u64 = 1024 * 1024;
@@ -40,15 +37,13 @@ struct Found {
     is_resumed: bool,
     /// Whether the file is that of the previous release.
     is_linked: bool,
-    /// Stamp with which that file was hashed.
-    stamp: Option<Stamp>,
     /// Bytes that the file will still take on the disk.
     needed: u64,
 }
 
 impl Store {
     pub(super) fn fill(&self, tree: Tree, service: &ServiceName) -> Result<Filled, StoreError> {
-        let (is_resumed, since) = (tree.dir.exists(), Instant::now());
+        let is_resumed = tree.dir.exists();
         make_dirs(&tree.dir, tree.manifest.entries())?;
         // The repair of a release starts from the release itself.
         let previous = self.staged_tree(tree.release).ok().or_else(|| self.newest_tree(service));
@@ -59,7 +54,7 @@ impl Store {
         let found = parallel::map_items(entries, |entry| {
             let left = if is_resumed { resume(&tree, entry)? } else { None };
             let found =
-                left.map_or_else(|| begin((&open, &tree.dir), entry, previous.as_ref()), Ok)?;
+                left.map_or_else(|| begin(self, (&open, &tree.dir), entry, previous.as_ref()), Ok)?;
             self.with_portions(found, (&tree, service), entry)
         })?;
         self.check_space(found.iter().map(|file| file.needed).sum())?;
@@ -79,8 +74,6 @@ impl Store {
         let lens = present.iter().filter_map(|index| tree.chunk(index).ok()).map(|it| it.0.len);
         let reused_bytes = lens.map(u64::from).sum::<u64>() - resumed_bytes;
         let linked = found.iter().map(|file| file.is_linked).collect();
-        *locked(&tree.verified) =
-            Some(Verified { since, stamps: found.iter().map(|file| file.stamp).collect() });
         Ok(Filled { tree, linked, present: Mutex::new(present), resumed_bytes, reused_bytes })
     }
 
@@ -131,13 +124,16 @@ impl Store {
         service: &ServiceName,
         present: &mut Bitmap,
     ) -> Result<(), StoreError> {
+        let mut others = self.list();
+        if others.is_empty() {
+            return Ok(());
+        }
         let chunks = (0..).zip(tree.manifest.unique_chunks());
         let missing = Vec::from_iter(chunks.filter(|(index, _)| !present.contains(*index)));
         let indexes = BTreeMap::from_iter(missing.iter().map(|(index, it)| (it.hash, *index)));
         let missing_bytes: u64 = missing.iter().map(|(_, it)| u64::from(it.len)).sum();
         // A repair may have no other source.
         let is_repair = self.is_staged(tree.release);
-        let mut others = self.list();
         others.sort_by_key(|other| other.service == *service);
         for other in others.iter().rev() {
             if present.is_full() {
@@ -196,8 +192,14 @@ impl Store {
 /// Creates the directories of a tree. A directory comes before its content.
 pub(super) fn make_dirs(tree: &Path, entries: &[ManifestEntry]) -> Result<(), StoreError> {
     disk::ensure_private_dir(tree)?;
-    let mut dirs = entries.iter().filter(|entry| matches!(entry.kind, EntryKind::Dir { .. }));
-    dirs.try_for_each(|entry| disk::ensure_private_dir(&in_tree(tree, &entry.path)))
+    let open = Anchor::open(&tree.join(".")).at("open", tree)?;
+    let mut levels = BTreeMap::<_, Vec<_>>::new();
+    for entry in entries.iter().filter(|entry| matches!(entry.kind, EntryKind::Dir { .. })) {
+        levels.entry(entry.path.components().count()).or_default().push(&entry.path);
+    }
+    levels.values().try_for_each(|level| {
+        parallel::map_items(level, |path| disk::ensure_dir_in((&open, tree), path)).map(drop)
+    })
 }
 
 /// Finds the chunks that an interrupted attempt has left in a file. Returns `None` if the file must be begun.
@@ -222,26 +224,22 @@ fn resume(tree: &Tree, entry: &ManifestEntry) -> Result<Option<Found>, StoreErro
 ///
 /// No other file is linked, although it may have the same content: its older time would tell browsers that they have it already.
 fn begin(
+    store: &Store,
     (tree, dir): (&Anchor, &Path),
     entry: &ManifestEntry,
     previous: Option<&(&Manifest, Anchor)>,
 ) -> Result<Found, StoreError> {
     let EntryKind::File { size, chunks, .. } = &entry.kind else { return Ok(Found::default()) };
-    let (path, empty) = (in_tree(dir, &entry.path), Found { needed: *size, ..Found::default() });
+    let empty = Found { needed: *size, ..Found::default() };
     let old = previous.and_then(|(manifest, old)| Some((old, manifest.get(entry.path.as_str())?)));
     let Some((previous, old)) = old.filter(|(_, old)| !old.kind.chunks().is_empty()) else {
         return Ok(empty);
     };
-    // A restricted file is given to the user of its service, who could then change it in both releases.
-    if old == entry && !is_restricted(entry) && disk::link_entry(previous, tree, &entry.path) {
-        // The link changes the stamp of the file, so it comes first.
-        let finding = tree.open_file(&entry.path).map(|file| examine_open(&file, &path, entry));
-        if let Ok(Finding::Intact(stamp)) = finding {
-            let good = dedup::offsets(chunks).map(|it| it.0).collect();
-            return Ok(Found { good, is_linked: true, stamp, ..Found::default() });
-        }
-        disk::remove_file(&path)?;
+    if old == entry && store.link_intact(previous, (tree, dir), entry)? {
+        let good = dedup::offsets(chunks).map(|(offset, _)| offset).collect();
+        return Ok(Found { good, is_linked: true, ..Found::default() });
     }
+    let path = in_tree(dir, &entry.path);
     let file = disk::open_to_fill(&path)?;
     if !previous.open_file(&entry.path).is_ok_and(|old| disk::share_blocks(&old, &file, &path)) {
         return Ok(empty);

@@ -78,8 +78,13 @@ impl Store {
     /// A directory cannot be removed. The next start tries again.
     pub fn purge(&self) -> Result<(), StoreError> {
         let _purging = locked(&self.purging);
-        std::iter::from_fn(|| self.state().retired.pop())
-            .try_for_each(|dir| disk::remove_tree(&dir))
+        std::iter::from_fn(|| self.state().retired.pop()).try_for_each(|dir| self.delete(&dir))
+    }
+
+    fn delete(&self, dir: &Path) -> Result<(), StoreError> {
+        // Whatever this leaves goes with the directories, and only loses its hash.
+        let _ = disk::remove_files(dir, &self.hashes);
+        disk::remove_tree(dir)
     }
 
     /// Does some work. If the disk is full, does it once more when the files of retired releases are gone.
@@ -123,7 +128,7 @@ impl Store {
 
     /// Moves a directory to the trash, durably, and then removes it.
     pub(super) fn discard(&self, dir: &Path) -> Result<(), StoreError> {
-        disk::remove_tree(&self.move_to_trash(dir)?)
+        self.delete(&self.move_to_trash(dir)?)
     }
 
     fn move_to_trash(&self, dir: &Path) -> Result<PathBuf, StoreError> {

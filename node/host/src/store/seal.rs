@@ -1,6 +1,5 @@
 //! Sealing: sets links and modes, syncs everything, and then renames the directory once.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
@@ -11,7 +10,6 @@ use baton_protocol::failpoint::{self, Failpoint};
 use baton_protocol::id::ReleaseId;
 
 use super::layout::TREE;
-use super::partial::locked;
 use super::tree::Tree;
 use super::{Staged, Store, disk};
 use baton_files::error::StoreError;
@@ -42,11 +40,10 @@ impl Store {
             return Err(StoreError::NotWhole { release, missing });
         }
         filled.tree.writeback.close();
-        self.stage(&partial.dir, release, &partial.header, &filled.tree.manifest, &filled.linked)?;
-        if let Some(staged) = self.state().use_loaded(release) {
-            *locked(&staged.verified) = locked(&filled.tree.verified).take();
-        }
-        Ok(())
+        let entries = filled.linked.iter().enumerate();
+        let has_mode =
+            Vec::from_iter(entries.map(|(at, is_linked)| *is_linked || filled.tree.has_mode(at)));
+        self.stage(&partial.dir, release, &partial.header, &filled.tree.manifest, &has_mode)
     }
 
     /// Finishes the tree in `dir` and moves it to the staged releases.
@@ -56,9 +53,9 @@ impl Store {
         release: ReleaseId,
         header: &Header,
         manifest: &Arc<Manifest>,
-        linked: &[bool],
+        has_mode: &[bool],
     ) -> Result<(), StoreError> {
-        finish(&dir.join(TREE), manifest, linked)?;
+        finish(&dir.join(TREE), manifest, has_mode)?;
         disk::set_mode(dir, TOP_MODE)?;
         disk::sync_dir(dir)?;
         let to = self.layout.release(&header.service, release);
@@ -96,33 +93,38 @@ impl Store {
     }
 }
 
-/// Gives a tree that has all its bytes its links and modes, and syncs it. `linked` marks the entries that are files of an earlier
-/// release, which have their modes already.
-pub(super) fn finish(tree: &Path, manifest: &Manifest, linked: &[bool]) -> Result<(), StoreError> {
+/// Gives a tree that has all its bytes its links and modes, and syncs it. `has_mode` marks the files that have their modes
+/// already. Setting one again would change the ctime of a file that an earlier release shares.
+pub(super) fn finish(
+    tree: &Path,
+    manifest: &Manifest,
+    has_mode: &[bool],
+) -> Result<(), StoreError> {
     // The tree is on one file system, so one sync covers it all.
     let sync_all = manifest.files() >= SYNC_ALL_FROM_FILES;
     let mut files = Vec::new();
-    let mut dirs = BTreeMap::from([(tree.to_owned(), TOP_MODE)]);
+    let mut dirs = vec![(tree.to_owned(), TOP_MODE)];
     for (at, entry) in manifest.entries().iter().enumerate() {
-        if sync_all && linked.get(at) == Some(&true) {
+        let has_mode = has_mode.get(at) == Some(&true);
+        if sync_all && has_mode {
             continue;
         }
         let path = in_tree(tree, &entry.path);
         match &entry.kind {
             EntryKind::Symlink { target } => disk::make_link(&path, Path::new(target))?,
-            EntryKind::Dir { mode } => drop(dirs.insert(path, mode & RELEASE_MODE_BITS)),
+            EntryKind::Dir { mode } => dirs.push((path, mode & RELEASE_MODE_BITS)),
             EntryKind::File { mode, size, .. } => {
                 if *size == 0 {
                     disk::open_to_fill(&path)?; // no chunk has created it
                 }
-                files.push((path, mode & RELEASE_MODE_BITS));
+                files.push((path, (!has_mode).then_some(mode & RELEASE_MODE_BITS)));
             }
         }
     }
     parallel::map_items(&files, |(path, mode)| finish_entry(path, *mode, !sync_all))?;
     // Content comes before its directory, whose mode may then forbid access.
     for (path, mode) in dirs.iter().rev() {
-        finish_entry(path, *mode, !sync_all)?;
+        finish_entry(path, Some(*mode), !sync_all)?;
     }
     if sync_all {
         disk::sync_all(tree)?;
@@ -130,9 +132,9 @@ pub(super) fn finish(tree: &Path, manifest: &Manifest, linked: &[bool]) -> Resul
     Ok(())
 }
 
-fn finish_entry(path: &Path, mode: u32, sync: bool) -> Result<(), StoreError> {
+fn finish_entry(path: &Path, mode: Option<u32>, sync: bool) -> Result<(), StoreError> {
     // Opened first, because the new mode may forbid it. Not for writing: a linked program may be running.
     let file = sync.then(|| File::open(path).at("open", path)).transpose()?;
-    disk::set_mode(path, mode)?;
+    mode.map_or(Ok(()), |mode| disk::set_mode(path, mode))?;
     file.map_or(Ok(()), |file| disk::sync(&file, path))
 }

@@ -1,20 +1,26 @@
 //! Files of a release, and the places of each chunk in them.
 
-use std::fs::File;
+use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use baton_protocol::artifact::dedup::ChunkPlace;
 use baton_protocol::artifact::header::ChunkRef;
 use baton_protocol::artifact::manifest::{EntryKind, Manifest};
 use baton_protocol::id::ReleaseId;
 
-use super::check::Verified;
 use super::disk;
 use super::files::{Files, Use};
 use super::writeback::Writeback;
+use crate::anchor::Anchor;
 use baton_files::error::StoreError;
 use baton_files::error::{At, in_tree};
+use baton_files::walk::RELEASE_MODE_BITS;
+
+/// Ways in which a file was written: with its final mode, or with the private one.
+const WRITTEN_WHOLE: u8 = 1;
+const OPENED_TO_FILL: u8 = 2;
 
 #[derive(Debug)]
 pub(super) struct Tree {
@@ -25,13 +31,30 @@ pub(super) struct Tree {
     /// Places where each of the manifest's distinct chunks belongs. Found when they are first needed.
     places: OnceLock<Vec<Vec<ChunkPlace>>>,
     pub writeback: Writeback,
-    pub verified: Mutex<Option<Verified>>,
+    /// The directory, from the first read or write on.
+    open: OnceLock<Anchor>,
+    /// For each entry, the ways in which it was written.
+    written: Vec<AtomicU8>,
 }
 
 impl Tree {
     pub fn new(release: ReleaseId, dir: PathBuf, manifest: Arc<Manifest>) -> Self {
-        let (places, writeback, verified) = Default::default();
-        Self { release, dir, manifest, places, writeback, verified }
+        let (places, writeback, open) = Default::default();
+        let written = manifest.entries().iter().map(|_| AtomicU8::new(0)).collect();
+        Self { release, dir, manifest, places, writeback, open, written }
+    }
+
+    fn open(&self) -> io::Result<&Anchor> {
+        match self.open.get() {
+            Some(open) => Ok(open),
+            // With the dot, the directory may be a link.
+            None => Anchor::open(&self.dir.join(".")).map(|open| self.open.get_or_init(|| open)),
+        }
+    }
+
+    /// Returns whether the file of an entry got its final mode when it was written.
+    pub fn has_mode(&self, entry: usize) -> bool {
+        self.written.get(entry).is_some_and(|ways| ways.load(Ordering::Relaxed) == WRITTEN_WHOLE)
     }
 
     /// Returns the chunk of that number, and every place where it belongs.
@@ -63,7 +86,8 @@ impl Tree {
         chunk: ChunkRef,
     ) -> Result<Option<Vec<u8>>, StoreError> {
         let (path, len) = (self.path(place.entry), chunk.len as usize);
-        let open = || File::open(&path).at("open", &path);
+        let Some(entry) = self.manifest.entries().get(place.entry) else { return Ok(None) };
+        let open = || self.open().and_then(|dir| dir.open_file(&entry.path)).at("open", &path);
         let file = match self.size(place.entry) == len as u64 {
             true => Arc::new(open()?),
             false => files.get((self.release, Use::Read, place.entry), open)?,
@@ -74,6 +98,24 @@ impl Tree {
 
     /// Writes verified bytes to a place. Creates the file if it is not there.
     pub fn write(&self, files: &Files, place: ChunkPlace, bytes: &[u8]) -> Result<(), StoreError> {
+        let mark =
+            |way| self.written.get(place.entry).map(|ways| ways.fetch_or(way, Ordering::Relaxed));
+        if let Some(entry) = self.manifest.entries().get(place.entry)
+            && let EntryKind::File { mode, size, .. } = entry.kind
+            && size == bytes.len() as u64
+            && disk::suits_one_write(mode, bytes)
+        {
+            let write = |dir| disk::write_whole(dir, &entry.path, mode & RELEASE_MODE_BITS, bytes);
+            match self.open().and_then(write) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                Err(error) => return Err(error).at("write", &self.path(place.entry)),
+                Ok(()) => {
+                    mark(WRITTEN_WHOLE);
+                    return Ok(());
+                }
+            }
+        }
+        mark(OPENED_TO_FILL);
         let (path, size) = (self.path(place.entry), self.size(place.entry));
         // A hole would not give the file its length.
         let file = match size == bytes.len() as u64 && !disk::is_zero(bytes) {

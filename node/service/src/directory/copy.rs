@@ -208,6 +208,9 @@ impl Copying<'_> {
             Some([chunk]) if facts.is_file() && facts.len() == u64::from(chunk.len) => {
                 Ok(Content::File(chunk.hash.0.into()))
             }
+            Some(chunks @ [_, _, ..]) if facts.is_file() => {
+                self.site.directory.draft.whole_hashes().of(chunks, &entry.path())
+            }
             _ => self.site.hashes.of_found(&entry.path(), facts),
         }
     }
@@ -241,7 +244,12 @@ impl Copying<'_> {
         let (Folder { new, served, .. }, Original { name, path, .. }) = (folder, original);
         let Some(served) = served else { return Ok(false) };
         let is_made = self.served_record.as_ref().is_some_and(|it| it.has_made(path, content));
-        if !is_made || new.link_from(served, name).is_err() {
+        let mut is_linked = false;
+        if is_made {
+            let link = || new.link_from(served, name).map(|()| is_linked = true);
+            let _ = self.site.hashes.cache.link(served, name.as_ref(), link);
+        }
+        if !is_linked {
             return Ok(false);
         }
         // The link is examined and not its source, which the owner of the view could replace in between.

@@ -6,14 +6,15 @@
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use baton_host::hash_cache::HashCache;
 use baton_protocol::id::ReleaseId;
 
 use super::anchor::Changes as _;
-use super::record::Hashes;
+use super::record::WholeHashes;
 use super::site::Site;
-use super::{Directory, Linking, NEW};
+use super::{Anchor, Directory, Linking, NEW};
 
 /// Draft of one group, if this daemon has made one. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -21,15 +22,26 @@ pub(crate) struct Draft(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// Release of the draft, and the files that were read for it.
-    made: Mutex<Option<(ReleaseId, Hashes)>>,
+    /// Release of the draft.
+    made: Mutex<Option<ReleaseId>>,
+    /// Hashes of the files of all views, which outlast a switch.
+    hash_cache: OnceLock<Arc<HashCache>>,
+    whole_hashes: WholeHashes,
     /// Number of threads that wait for the directory.
     waiting: AtomicUsize,
 }
 
 impl Draft {
-    fn replace(&self, new: Option<(ReleaseId, Hashes)>) -> Option<(ReleaseId, Hashes)> {
+    fn replace(&self, new: Option<ReleaseId>) -> Option<ReleaseId> {
         std::mem::replace(&mut self.0.made.lock().unwrap_or_else(PoisonError::into_inner), new)
+    }
+
+    pub(super) fn hash_cache(&self, views: &Anchor) -> Arc<HashCache> {
+        Arc::clone(self.0.hash_cache.get_or_init(|| HashCache::for_directory(&views.path()).into()))
+    }
+
+    pub(super) fn whole_hashes(&self) -> &WholeHashes {
+        &self.0.whole_hashes
     }
 
     /// Returns whether another thread waits for the directory.
@@ -54,7 +66,7 @@ impl Directory {
         tree: &Path,
         linking: Linking,
     ) -> io::Result<()> {
-        let mut site = self.site()?;
+        let site = self.site()?;
         if site.current().is_none_or(|it| it.release == release) || !site.has_room() {
             return Ok(());
         }
@@ -63,7 +75,7 @@ impl Directory {
         if let Err(error) = site.copy_release(release, tree, linking, &is_awaited) {
             return site.views.clear(NEW).and(Err(error));
         }
-        self.draft.replace(Some((release, std::mem::take(&mut site.hashes))));
+        self.draft.replace(Some(release));
         // This leaves less to the sync of the switch, and needs no lock.
         let views = site.views.below(Path::new(""))?;
         drop(site);
@@ -75,9 +87,7 @@ impl Site<'_> {
     /// Goes on from the draft of a release, or removes whatever else has that place.
     pub(super) fn take_up_draft(&self, release: ReleaseId) -> io::Result<()> {
         let is_there = self.views.join(NEW).symlink_metadata().is_ok_and(|it| it.is_dir());
-        let draft = self.directory.draft.replace(None).filter(|(of, _)| *of == release && is_there);
-        let Some((_, hashes)) = draft else { return self.views.clear(NEW) };
-        self.hashes.add_earlier(&hashes);
-        Ok(())
+        let is_drafted = self.directory.draft.replace(None) == Some(release) && is_there;
+        if is_drafted { Ok(()) } else { self.views.clear(NEW) }
     }
 }

@@ -17,7 +17,7 @@
 //!
 //! baton deletes only what a record names, if it is unchanged, and never across a mount.
 //!
-//! * `switch`: from one view to the next; `obstacles`: what forbids that; `view`, `copy`: make the copy; `draft`: makes it ahead; `record`, `sweep`: what may be deleted
+//! * `switch`: from one view to the next; `obstacles`: what forbids that; `view`, `copy`: make the copy; `draft`: makes it ahead; `record`, `sweep`: what may be deleted; `scrub`: finds corruption
 //! * `whole`: the directory as a link; `former`: the files of old pages; `entries`: links in the directory of a process
 //! * `home`: the place of users' files; [`persist`], [`database`]: files that belong to the server; `writable`: caches of one release
 //! * `adopted`, `removal`: the ways back to plain files
@@ -36,6 +36,7 @@ mod obstacles;
 pub mod persist;
 mod record;
 mod removal;
+mod scrub;
 mod site;
 mod step;
 mod sweep;

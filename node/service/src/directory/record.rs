@@ -5,8 +5,11 @@ use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
+use baton_host::hash_cache::HashCache;
+use baton_host::store::{digest, read_digest};
+use baton_protocol::artifact::header::ChunkRef;
 use rustix::fs::{Mode, OFlags, open};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +17,9 @@ use super::anchor::{Anchor, Limits};
 
 /// Size below which a file is read with one call.
 const SMALL_BYTES: u64 = 64 * 1024;
+
+/// Files of several chunks whose hashes are kept, in about 4 MiB.
+const WHOLE_HASHES_MAX: usize = 50_000;
 
 /// Content of an entry that is no directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,24 +77,23 @@ impl Record {
     }
 }
 
-/// Contents of the files that one switch has read, by inode. The views share most of their files.
-#[derive(Debug, Default)]
-pub(super) struct Hashes(Mutex<HashMap<Version, Known>>);
-
-/// Content of a file, as it was read.
+/// Contents of the files of the views, which share most of them.
 #[derive(Debug)]
-struct Known {
-    content: Content,
-    /// The ctime at the last look. Each link that baton makes or removes changes it.
-    changed: (i64, i64),
-    /// Whether that look was before this switch, so that the file must still have that ctime.
-    is_earlier: bool,
+pub(super) struct Hashes {
+    /// Files that are unchanged since the daemon has read them.
+    pub(super) cache: Arc<HashCache>,
+    /// Files that this switch has read. The cache takes none that is very new, or on a network.
+    of_switch: Mutex<HashMap<Version, blake3::Hash>>,
 }
 
 /// Device, inode, length and time of a file. With the last two, an inode that has been used again is not mistaken for the old file.
 type Version = (u64, u64, u64, i64, i64);
 
 impl Hashes {
+    pub(super) fn new(cache: Arc<HashCache>) -> Self {
+        Self { cache, of_switch: Mutex::default() }
+    }
+
     /// Returns the content of an entry, without following a link.
     pub(super) fn of(&self, path: &Path) -> io::Result<Content> {
         self.of_found(path, &path.symlink_metadata()?)
@@ -96,7 +101,10 @@ impl Hashes {
 
     /// Like [`Self::of`], for an entry that has just been looked at.
     pub(super) fn of_found(&self, path: &Path, found: &Metadata) -> io::Result<Content> {
-        self.known_or(found, || read(path, found))
+        match found.is_file() {
+            true => self.known_or(found, || hash(open_plain(path)?, found.len())),
+            false => read(path, found),
+        }
     }
 
     /// Like [`Self::of_found`], for a plain file that is open.
@@ -107,33 +115,43 @@ impl Hashes {
     fn known_or(
         &self,
         found: &Metadata,
-        read: impl FnOnce() -> io::Result<Content>,
+        read: impl FnOnce() -> io::Result<blake3::Hash>,
     ) -> io::Result<Content> {
         let version = (found.dev(), found.ino(), found.len(), found.mtime(), found.mtime_nsec());
-        let changed = (found.ctime(), found.ctime_nsec());
-        if let Some(known) = self
-            .all()
-            .get_mut(&version)
-            .filter(|it| found.is_file() && (!it.is_earlier || it.changed == changed))
+        let of_switch = || self.of_switch.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(hash) =
+            self.cache.get(found.into()).or_else(|| of_switch().get(&version).copied())
         {
-            (known.changed, known.is_earlier) = (changed, false);
-            return Ok(known.content.clone());
+            return Ok(Content::File(hash));
         }
-        let content = read()?;
-        self.all().insert(version, Known { content: content.clone(), changed, is_earlier: false });
-        Ok(content)
+        let hash = self.cache.read(found.into(), read)?;
+        of_switch().insert(version, hash);
+        Ok(Content::File(hash))
     }
+}
 
-    /// Adds what was read some time ago.
-    pub(super) fn add_earlier(&self, earlier: &Self) {
-        let mut all = self.all();
-        for (version, known) in earlier.all().drain() {
-            all.entry(version).or_insert(Known { is_earlier: true, ..known });
+/// Hashes of whole files, by the digest of their chunks. A record has the first, and a manifest only the chunks.
+#[derive(Debug, Default)]
+pub(super) struct WholeHashes(Mutex<HashMap<blake3::Hash, blake3::Hash>>);
+
+impl WholeHashes {
+    /// Returns the content of a stored file that is meant to have these chunks.
+    pub(super) fn of(&self, chunks: &[ChunkRef], path: &Path) -> io::Result<Content> {
+        let all = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(hash) = all().get(&digest(chunks)) {
+            return Ok(Content::File(*hash));
         }
-    }
-
-    fn all(&self) -> MutexGuard<'_, HashMap<Version, Known>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut hasher = blake3::Hasher::new();
+        // The hash of a damaged file must not outlast its repair.
+        let Ok(digest) = read_digest(&open_plain(path)?, chunks, |bytes| _ = hasher.update(bytes))
+        else {
+            return content_of(path);
+        };
+        let mut all = all();
+        if all.len() >= WHOLE_HASHES_MAX {
+            all.clear();
+        }
+        Ok(Content::File(*all.entry(digest).or_insert(hasher.finalize())))
     }
 }
 
@@ -148,21 +166,24 @@ fn read(path: &Path, found: &Metadata) -> io::Result<Content> {
     } else if !found.is_file() {
         return Ok(Content::Other);
     }
-    // The owner of the directory could put a link or a pipe there in between.
-    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    hash(open(path, flags, Mode::empty())?.into(), found.len())
+    hash(open_plain(path)?, found.len()).map(Content::File)
 }
 
-fn hash(file: File, len: u64) -> io::Result<Content> {
+/// Opens a file. The owner of its directory could put a link or a pipe there at any moment.
+pub(super) fn open_plain(path: &Path) -> io::Result<File> {
+    Ok(open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
+}
+
+fn hash(file: File, len: u64) -> io::Result<blake3::Hash> {
     if len < SMALL_BYTES {
         // The further byte shows whether the file has grown.
         let mut bytes = vec![0; len as usize + 1];
         if file.read_at(&mut bytes, 0)? as u64 == len {
             bytes.pop();
-            return Ok(Content::File(blake3::hash(&bytes)));
+            return Ok(blake3::hash(&bytes));
         }
     }
-    Ok(Content::File(blake3::Hasher::new().update_reader(file)?.finalize()))
+    Ok(blake3::Hasher::new().update_reader(file)?.finalize())
 }
 
 /// Calls `visit` with the place, the path and the facts of each entry below `here` that is no directory. Follows no link, and fails at a mount.

@@ -77,7 +77,8 @@ impl Directory {
             Urgency::Awaited => self.draft.interrupt(|| lock.lock())?,
             Urgency::Background => lock.lock()?,
         }
-        Ok(Site { directory: self, parent, views, hashes: Hashes::default(), urgency, _lock: lock })
+        let hashes = Hashes::new(self.draft.hash_cache(&views));
+        Ok(Site { directory: self, parent, views, hashes, urgency, _lock: lock })
     }
 }
 

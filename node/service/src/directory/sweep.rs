@@ -220,7 +220,10 @@ impl Site<'_> {
                 self.hashes.of_found(&place, &found)?
             };
             if self.may_go(record, &path, &content) {
-                here.unlink(&name)?;
+                match found.is_file() {
+                    true => self.hashes.cache.unlink(here, name.as_ref(), || here.unlink(&name))?,
+                    false => here.unlink(&name)?,
+                }
             }
         }
         Ok(())

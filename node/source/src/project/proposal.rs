@@ -179,8 +179,12 @@ impl Proposal {
             let is_settled = settled.matched_path_or_any_parents(path, *is_directory).is_ignore();
             let has_result = *is_directory && results.iter().any(|it| it.starts_with(&name));
             let escape = |c: char| "\\*?[]{} ".contains(c).then_some('\\').into_iter().chain([c]);
-            (!is_settled && !has_result && !name.contains(char::is_control))
-                .then(|| name.chars().flat_map(escape).collect::<String>())
+            // A release that has the directory of `persist` needs no second tree on each server.
+            let stays_empty =
+                *is_directory && all.build.contains(&format!("mkdir -p {}", path.display()));
+            (!is_settled && !has_result && !name.contains(char::is_control)).then(|| {
+                name.chars().flat_map(escape).chain(stays_empty.then_some('*')).collect::<String>()
+            })
         });
         let mut left = Vec::from_iter(left);
         if left.len() > IGNORED_MAX {

@@ -140,6 +140,7 @@ impl SelfCheck {
                 undelivered: board.notifier.failures(),
                 notification_errors: board.notifier.errors(),
                 nginx_faults: board.nginx_faults.borrow().clone(),
+                damaged_releases: damaged_releases(node),
                 lacks_room: board.room.get().is_some_and(|room| room.shortage().is_some()),
                 ..NodeHealth::default()
             },
@@ -214,6 +215,15 @@ impl SelfCheck {
         };
         serde_json::to_vec(&Sent { at_ms: wall_ms(), health }).unwrap_or_default()
     }
+}
+
+fn damaged_releases(node: &Node) -> BTreeMap<String, String> {
+    let library = node.agent().library();
+    let damaged = library.headers().filter_map(|(signed, header)| {
+        let damage = library.damage(signed.id()).filter(|_| library.is_damaged(signed.id()))?;
+        Some((format!("{} {}", header.service, header.version), damage.to_owned()))
+    });
+    damaged.collect()
 }
 
 fn has_stopped_follower(group: &GroupName) -> bool {

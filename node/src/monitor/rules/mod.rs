@@ -46,11 +46,12 @@ const CERTAIN: [Rule; 10] = [
 ];
 
 /// Rules that may catch a server in the middle of a change. Their findings need a second look.
-const DOUBTFUL: [Rule; 8] = [
+const DOUBTFUL: [Rule; 9] = [
     servers::stopped_sites,
     drift::check,
     connections::check,
     servers::clocks,
+    servers::damaged_releases,
     servers::versions,
     balancer::check,
     followers::absences,

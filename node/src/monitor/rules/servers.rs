@@ -94,6 +94,21 @@ fn shortage(server: &str, disk: &Disk) -> Option<Finding> {
     )
 }
 
+/// Names releases for which no server has delivered sound files.
+pub fn damaged_releases(seen: &Observations) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for NodeHealth { node, damaged_releases, .. } in &seen.health.nodes {
+        found.extend(damaged_releases.iter().map(|(release, damage)| {
+            let problem = format!("release {release} has {damage}. Its rollouts and jobs wait until another server delivers sound files");
+            FindingKind::Damage
+                .of_server(node, problem)
+                .about(release)
+                .fix(Fix::scrub().on(node).hint("to try again, and see the ways out"))
+        }));
+    }
+    found
+}
+
 /// Names servers that fail to send notifications.
 pub fn notifications(seen: &Observations) -> Vec<Finding> {
     let mut found = Vec::new();

@@ -172,3 +172,14 @@ fn a_check_that_is_asked_for_during_another_one_follows_it() {
     let inputs = [Input::Scrub, Input::Scrub, sound(), sound()];
     assert_eq!(inputs.map(&mut checks), [(1, false), (0, false), (1, false), (0, true)]);
 }
+
+#[test]
+fn a_release_that_the_scrub_finds_corrupt_starts_no_more_and_is_fetched_again() {
+    let (mut agent, release) = (keeper([1], history(1, &[1], &[])), signed(1).id());
+    agent.handle(Instant::ZERO, Input::Store(StoreEvent::Corrupt { release }));
+    assert!(!agent.library().is_startable(release));
+    let damage = Some("a file".to_owned());
+    agent.handle(Instant::ZERO, Input::Store(StoreEvent::Checked { release, damage }));
+    let mut outputs = std::iter::from_fn(|| agent.poll_output());
+    assert!(outputs.any(|output| output == Output::Store(StoreCommand::Prepare { release })));
+}

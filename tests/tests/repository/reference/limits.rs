@@ -32,6 +32,8 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("protocol/src/baton_toml/site.rs", "PATH_BYTES_MAX", Bytes, "length of a path under `[files]`"),
         ("protocol/src/baton_toml/reader/mod.rs", "SPAN_MAX", Seconds, "any duration in `baton.toml`"),
         ("protocol/src/baton_toml/runtime.rs", "PACKAGES_MAX", Count, "packages in one list of `baton.toml`"),
+        ("node/deploy/src/build/cache_limit.rs", "BYTES_MAX", Bytes, "build caches of a group"),
+        ("node/host/src/hash_cache.rs", "FILES_MAX", Count, "stored files whose hashes a daemon remembers"),
         ("node/source/src/dockerfile.rs", "FILE_BYTES_MAX", Bytes, "size of a Dockerfile"),
         ("node/files/src/image/mod.rs", "LAYERS_MAX", Count, "layers of an image"),
         ("node/source/src/archive.rs", "UNPACKED_BYTES_MAX", Bytes, "size of the files in an archive"),

@@ -191,3 +191,56 @@ fn dependencies_are_installed_once_for_each_lock_file_and_no_build_changes_them_
     say(laptop, "baton group remove web --yes", 0);
     web1.wait_for("test ! -e /var/cache/baton/+installed/web");
 }
+
+/// Project whose page lists the versions that its compiler's cache and its home have seen.
+const WITH_CACHES: &str = r#"
+service = "shop"
+[build]
+install = ["sh", "-ec", "test ! -e /srv/offline; mkdir lib; echo same >lib/still"]
+install_from = ["package.json"]
+command = ["sh", "-ec", """mkdir -p .next/cache/webpack; tee -a .next/cache/webpack/seen ~/seen <VERSION
+echo $(cat .next/cache/webpack/seen) / $(cat ~/seen) >built; test ! -e broken"""]
+[run]
+command = ["gunicorn", "--bind", "0.0.0.0:${port}", "shop:app"]
+[ready]
+http = "http://127.0.0.1:${port}/"
+"#;
+
+#[test]
+fn compilers_keep_their_caches_within_a_group_until_a_clean_build_has_installed_anew() {
+    let Some(lab) = super::start(&[]) else { return };
+    let (laptop, web1) = (&lab[LAPTOP], &lab["web1"]);
+    laptop.put_in_project("baton.toml", WITH_CACHES);
+    laptop.put_in_project("package.json", "{}");
+    for (group, port) in [("web", 8000), ("staging", 8001)] {
+        say(
+            laptop,
+            &format!(
+                "baton group create {group} --servers web1,web2 --port {port} && baton group set {group} --min-healthy 200ms"
+            ),
+            0,
+        );
+    }
+    let deploy = |version: &str, options: &str, code| {
+        say(laptop, &format!("echo {version} >VERSION && baton deploy {options}"), code);
+        web1.output("curl -sf web2:8000")
+    };
+    assert_eq!(deploy("v1", "-g web", 0), "v1 / v1");
+    laptop.put_in_project("broken", "");
+    deploy("v2", "-g web", 2);
+    say(laptop, "rm broken", 0);
+    deploy("v3", "-g staging", 0);
+    assert_eq!(web1.output("curl -sf web2:8001"), "v3 / v3");
+
+    web1.output("cd /var/cache/baton/web && mkdir .m2 && chown --reference=. .m2 && touch /srv/offline .m2/settings.xml");
+    deploy("v4", "-g web --clean-build", 2);
+    assert_eq!(deploy("v5", "-g web", 0), "v1 v2 v5 / v1 v2 v5");
+    web1.output("rm /srv/offline");
+    assert_eq!(deploy("v6", "-g web --clean-build", 0), "v6 / v6");
+    web1.output(
+        "test -e /var/cache/baton/web/.m2/settings.xml && ! find /var/lib/baton/releases -name seen | grep .",
+    );
+    let copies =
+        web1.output("stat -c %i /var/lib/baton/releases/shop/*/tree/lib/still | uniq | wc -l");
+    assert_eq!(copies.trim(), "1");
+}

@@ -88,6 +88,8 @@ fn a_new_version_of_node_rolls_out_and_back_and_is_fetched_and_sent_once() {
         &[r#""node":"22."#, r#""node":"24."#],
     );
     lb1.output("systemctl stop mirror");
+    // The runtimes must outlast this, for the next build.
+    say(laptop, "baton deploy --clean-build", 2);
     put_word("second");
     let received =
         || web2.output("cat /sys/class/net/eth0/statistics/rx_bytes").parse::<u64>().unwrap();

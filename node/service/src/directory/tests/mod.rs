@@ -432,3 +432,31 @@ fn a_database_moves_with_its_journal_once_no_process_has_it_open() {
     assert_eq!(real, server.root.path().join("shop.baton-data/files/db.sqlite3.d/db.sqlite3"));
     assert_eq!(fs::read_to_string(real.with_extension("sqlite3-wal")).unwrap(), "last writes");
 }
+
+#[test]
+fn a_switch_reads_no_unchanged_file_and_replaces_one_that_the_scrub_has_found_corrupt() {
+    let server = Server::new();
+    server.show(1, Linking::Whole);
+    let logo = server.root.path().join("shop/logo");
+    let edit = |text| {
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        fs::write(&logo, text).unwrap();
+        fs::File::open(&logo).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    };
+    // After a fault of the disk, the file still has the state in which it was hashed.
+    edit("rot!");
+    let cache = server.directory.site().unwrap().hashes.cache;
+    cache.read((&logo.metadata().unwrap()).into(), || Ok(blake3::hash(b"logo"))).unwrap();
+    (2..=7).for_each(|number| server.show(number, Linking::Whole));
+    assert_eq!(server.read("shop/logo").unwrap(), "rot!", "the file was read");
+    server.directory.scrub(&mut |_| {}).unwrap();
+    server.show(8, Linking::Whole);
+    assert_eq!(server.read("shop/logo").unwrap(), "logo");
+
+    edit("logo");
+    server.directory.scrub(&mut |_| {}).unwrap();
+    edit("mine");
+    server.show(9, Linking::Whole);
+    assert_eq!(server.read("shop/logo").unwrap(), "logo");
+    assert_eq!(server.read("shop.baton-data/edited-9/logo").unwrap(), "mine");
+}

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use baton_protocol::baton_toml::service::Run;
 use baton_protocol::fleet::task::TaskOutcome;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{LOOK_EVERY, UnitSupervisor};
 use crate::container::{Container, User};
@@ -48,6 +48,7 @@ impl UnitSupervisor {
         if self.mark_of(task).is_some_and(|mark| !mark.exists()) {
             return TaskOutcome::Unknown { reason: lost() };
         }
+        let begun = Instant::now();
         loop {
             match self.systemd.task(&name).await {
                 Ok(TaskState::Running) => {}
@@ -73,7 +74,8 @@ impl UnitSupervisor {
                 Ok(TaskState::Unknown) => return TaskOutcome::Unknown { reason: lost() },
                 Err(error) => tracing::warn!(unit = name, %error, "the state of a task"),
             }
-            sleep(LOOK_EVERY).await;
+            // Most tasks end within seconds, and the rollout waits for them.
+            sleep((begun.elapsed() / 50).clamp(LOOK_EVERY / 10, LOOK_EVERY)).await;
         }
     }
 

@@ -29,6 +29,7 @@ use std::time::Duration;
 use baton_protocol::id::NodeId;
 use baton_protocol::level::Level;
 use baton_protocol::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
+use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use baton_host::quota::Source;
@@ -178,7 +179,12 @@ impl Net {
     ///
     /// # Errors
     /// See [`NetError`].
-    pub async fn start(config: NetConfig) -> Result<Self, NetError> {
+    #[inline(never)] // a plain `async fn` is compiled in the caller's crate, with its level of optimization
+    pub fn start(config: NetConfig) -> BoxFuture<'static, Result<Self, NetError>> {
+        Box::pin(Self::listen(config))
+    }
+
+    async fn listen(config: NetConfig) -> Result<Self, NetError> {
         let (orders, taken) = mpsc::unbounded_channel();
         let (tell_events, events) = mpsc::channel(EVENTS_MAX);
         let (tell_bulk, bulk) = mpsc::channel(BULK_EVENTS_MAX);

@@ -1,0 +1,258 @@
+//! Comparison of single files with their entries in a manifest.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use baton_files::error::StoreError;
+use baton_files::walk::RELEASE_MODE_BITS;
+use baton_protocol::agent::releases::CheckScope;
+use baton_protocol::artifact::dedup;
+use baton_protocol::artifact::header::ChunkRef;
+use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
+use rustix::fs::{FileType, Stat};
+
+use super::owner::is_restricted;
+use super::{Store, disk, readers};
+use crate::anchor::Anchor;
+
+impl Store {
+    /// Returns whether the object in `tree` can be read, and is what its entry describes.
+    pub(super) fn is_intact(
+        &self,
+        tree: &Anchor,
+        entry: &ManifestEntry,
+        scope: CheckScope,
+    ) -> bool {
+        tree.stat(&entry.path).is_ok_and(|found| match &entry.kind {
+            EntryKind::Dir { .. } => FileType::from_raw_mode(found.st_mode).is_dir(),
+            EntryKind::Symlink { target } => {
+                fs::read_link(tree.join(&entry.path)).is_ok_and(|read| read == Path::new(target))
+            }
+            EntryKind::File { .. } => self.is_intact_file(tree, entry, &found, scope),
+        })
+    }
+
+    fn is_intact_file(
+        &self,
+        tree: &Anchor,
+        entry: &ManifestEntry,
+        found: &Stat,
+        scope: CheckScope,
+    ) -> bool {
+        let EntryKind::File { mode, size, chunks } = &entry.kind else { return false };
+        // The types of these numbers differ between systems.
+        let has_mode = |mode: u32| u64::from(found.st_mode & 0o7777) == u64::from(mode);
+        let mode = mode & RELEASE_MODE_BITS;
+        let is_shared = || {
+            has_mode(readers::shown_mode(mode)) && !readers::of(&tree.join(&entry.path)).is_empty()
+        };
+        let is_cached = || {
+            scope == CheckScope::Doubtful && self.hashes.get(found.into()) == Some(digest(chunks))
+        };
+        let read = || read_digest(&tree.open_file(&entry.path)?, chunks, |_| {});
+        FileType::from_raw_mode(found.st_mode).is_file()
+            && i128::from(found.st_size) == i128::from(*size)
+            && (has_mode(mode) || is_shared())
+            && (is_cached() || self.hashes.read(found.into(), read).is_ok())
+    }
+
+    /// Links a file of an earlier release into the new tree at `directory`, if it equals `entry`.
+    pub(super) fn link_intact(
+        &self,
+        earlier: &Anchor,
+        (tree, directory): (&Anchor, &Path),
+        entry: &ManifestEntry,
+    ) -> Result<bool, StoreError> {
+        // A restricted file is given to the user of its service, who could then change it in both releases.
+        if is_restricted(entry) {
+            return Ok(false);
+        }
+        let mut is_linked = false;
+        let found = self.hashes.link(earlier, entry.path.as_ref(), || {
+            disk::link_entry(earlier, tree, &entry.path).map(|()| is_linked = true)
+        });
+        let is_intact =
+            found.is_ok_and(|found| self.is_intact_file(tree, entry, &found, CheckScope::Doubtful));
+        // A write to this name would reach the earlier release.
+        if is_linked && !is_intact {
+            disk::remove_file(&directory.join(&entry.path))?;
+        }
+        Ok(is_intact)
+    }
+}
+
+/// Returns one hash that stands for the content of a file with these chunks.
+pub fn digest(chunks: &[ChunkRef]) -> blake3::Hash {
+    if let [only] = chunks {
+        return only.hash.0.into();
+    }
+    let mut hasher = blake3::Hasher::new();
+    chunks.iter().for_each(|chunk| _ = hasher.update(&chunk.hash.0));
+    hasher.finalize()
+}
+
+/// Reads a file, and returns the digest of `chunks` if it has them. Gives each chunk to `take`.
+pub fn read_digest(
+    file: &File,
+    chunks: &[ChunkRef],
+    mut take: impl FnMut(&[u8]),
+) -> io::Result<blake3::Hash> {
+    let mut bytes = Vec::new();
+    for (offset, chunk) in dedup::offsets(chunks) {
+        bytes.resize(chunk.len as usize, 0);
+        file.read_exact_at(&mut bytes, offset)?;
+        take(&bytes);
+        if !chunk.matches(&bytes) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+    }
+    Ok(digest(chunks))
+}
+
+/// Returns the offsets at which a file has the right chunk.
+pub(super) fn good_offsets(
+    file: &File,
+    path: &Path,
+    chunks: &[ChunkRef],
+) -> Result<Vec<u64>, StoreError> {
+    let mut good = Vec::new();
+    for (offset, chunk) in dedup::offsets(chunks) {
+        let bytes = disk::read_at(file, path, offset, chunk.len as usize)?;
+        good.extend(bytes.filter(|bytes| chunk.matches(bytes)).map(|_| offset));
+    }
+    Ok(good)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+    use std::path::PathBuf;
+    use std::time::{Duration, SystemTime};
+
+    use baton_protocol::id::ReleaseId;
+    use tempfile::TempDir;
+
+    use super::super::Place;
+    use super::super::tests::{pack, temp, write};
+    use super::*;
+
+    /// Store whose first release has the file `page`, which was checked.
+    struct Server {
+        store: Store,
+        first: ReleaseId,
+        source: TempDir,
+        _data: TempDir,
+    }
+
+    impl Server {
+        fn new() -> Self {
+            let (data, source) = (temp(), temp());
+            let store = Store::open(data.path()).unwrap();
+            write(source.path(), "page", b"one", 0o644);
+            let first = pack(&store, source.path(), "1", 1).id;
+            let server = Self { store, first, source, _data: data };
+            server.edit("one");
+            assert!(!server.is_damaged(first));
+            server
+        }
+
+        fn page(&self, release: ReleaseId) -> PathBuf {
+            self.store.tree(release).unwrap().join("page")
+        }
+
+        /// Changes only the content and the ctime, as `cp -p` does.
+        fn edit(&self, text: &str) {
+            next_tick();
+            fs::write(self.page(self.first), text).unwrap();
+            File::open(self.page(self.first))
+                .unwrap()
+                .set_modified(SystemTime::UNIX_EPOCH)
+                .unwrap();
+        }
+
+        /// Changes the content as a faulty disk would: the file has the state in which it was hashed.
+        fn corrupt(&self) {
+            self.edit("rot");
+            let found = self.page(self.first).metadata().unwrap();
+            self.store.hashes.read((&found).into(), || Ok(blake3::hash(b"one"))).unwrap();
+        }
+
+        /// Packs the same content anew, and links it for a unit.
+        fn update(&self) -> ReleaseId {
+            next_tick();
+            write(self.source.path(), "page", b"one", 0o644);
+            let release = pack(&self.store, self.source.path(), "2", 2).id;
+            self.mount(release);
+            release
+        }
+
+        fn mount(&self, release: ReleaseId) {
+            next_tick();
+            let places = [("media".into(), Place::Directory)];
+            self.store.mountable(release, &"web".parse().unwrap(), &places).unwrap();
+        }
+
+        fn is_damaged(&self, release: ReleaseId) -> bool {
+            !self.store.check_doubtful(release).unwrap().is_empty()
+        }
+    }
+
+    fn next_tick() {
+        std::thread::sleep(Duration::from_millis(20));
+    }
+
+    #[test]
+    fn an_unchanged_file_is_not_read_in_an_update_and_the_scrub_finds_its_corruption() {
+        let server = Server::new();
+        server.corrupt();
+        server.mount(server.first);
+        let second = server.update();
+        assert!(!server.is_damaged(server.first), "a rollback has read the file");
+        next_tick();
+        server.store.forget_packed(server.first);
+        assert_eq!(server.store.retain(&[second].into()).unwrap(), [server.first]);
+        assert_eq!(fs::read(server.page(second)).unwrap(), b"rot");
+        assert!(!server.is_damaged(second), "the file was read");
+        assert_eq!(server.store.scrub(&mut |_| {}), [second]);
+        assert!(server.is_damaged(second));
+    }
+
+    #[test]
+    fn a_link_hides_no_edit_and_the_next_release_does_not_get_it() {
+        let server = Server::new();
+        server.edit("two");
+        server.mount(server.first);
+        assert_eq!(fs::read(server.page(server.update())).unwrap(), b"one");
+        assert_eq!(fs::read(server.page(server.first)).unwrap(), b"two");
+        assert!(server.is_damaged(server.first));
+    }
+
+    #[test]
+    fn the_scrub_reads_a_shared_file_once_and_names_each_release_with_it() {
+        let server = Server::new();
+        let second = server.update();
+        assert_eq!(server.page(server.first).metadata().unwrap().nlink(), 3);
+        server.corrupt();
+        let mut bytes = 0;
+        assert_eq!(server.store.scrub(&mut |read| bytes += read), [server.first, second]);
+        assert_eq!(bytes, 3);
+    }
+
+    #[test]
+    fn the_scrub_leaves_an_edit_to_the_next_start() {
+        let server = Server::new();
+        server.edit("two");
+        assert_eq!(server.store.scrub(&mut |_| {}), []);
+        assert!(server.is_damaged(server.first));
+    }
+
+    #[test]
+    fn a_full_check_trusts_no_hash() {
+        let server = Server::new();
+        server.corrupt();
+        assert_eq!(server.store.check(server.first).unwrap(), [server.page(server.first)]);
+        assert!(server.is_damaged(server.first));
+    }
+}
