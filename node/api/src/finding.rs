@@ -109,7 +109,7 @@ kinds! {
     Clock => "clocks", Warning, Both;
     /// A disk is full, or nearly so.
     Disk => "disks", Warning, Both;
-    /// A stored release is damaged, and not repaired yet.
+    /// A file differs from its release, and is not repaired yet.
     Damage => "disks", Warning, Both;
     /// A server may not take part in a group of its configuration.
     RefusedGroup => "groups", Warning, Both;

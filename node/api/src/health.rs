@@ -67,6 +67,9 @@ pub struct NodeHealth {
     /// Damage that waits for its repair, by the service and version of its release.
     #[serde(default)]
     pub damaged_releases: BTreeMap<String, String>,
+    /// Files that differ from their release, by an edit or a fault of the disk.
+    #[serde(default)]
+    pub differing_files: Vec<DifferingFile>,
     /// Reasons why this node may not take part in some groups of its configuration.
     #[serde(default)]
     pub refused_groups: Vec<String>,
@@ -94,6 +97,15 @@ pub struct NodeHealth {
     /// Setup that the mesh does not have.
     #[serde(default)]
     pub local_setup: LocalSetup,
+}
+
+/// File that the scrub has found different from its release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DifferingFile {
+    /// Path on the server.
+    pub path: String,
+    /// Group whose `directory` has the file; missing for a file in baton's store.
+    pub group: Option<GroupName>,
 }
 
 /// Setup that only the disk of one server has.

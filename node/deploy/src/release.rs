@@ -7,12 +7,12 @@ use baton_api::exit::{Exit, Failed};
 use baton_api::request::SeedRequest;
 use baton_api::view::SeededView;
 use baton_host::build_job::{Job, LOOK_EVERY};
-use baton_protocol::id::ChunkHash;
+use baton_protocol::id::{ChunkHash, GroupName};
 use baton_protocol::trust::credential::Credential;
 use baton_source::Source;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::build::{self, Built, Wanted};
+use crate::build::{self, Built, Files, Wanted};
 use crate::repetition::Preflight;
 use crate::turn::Turn;
 use crate::{Request, checks, omissions, seeding};
@@ -83,7 +83,7 @@ pub(crate) async fn make(
     };
     let (id, files) = match built {
         Built::Release(release) => (Ok(release), None),
-        Built::Files(files) => {
+        Built::Files(mut files) => {
             if let Some(turn) = turn.as_ref().filter(|_| files.record.is_some()) {
                 turn.check_overtaken(caller, &request.group).await?;
             }
@@ -91,7 +91,6 @@ pub(crate) async fn make(
                 // The next attempt usually differs only in its command.
                 turn.iter().for_each(|_| files.keep_installed(caller));
             })?;
-            omissions::tell(caller, &request.group, &files.path, false);
             let seed = SeedRequest {
                 source: files.path.clone(),
                 service: request.service.clone(),
@@ -100,10 +99,13 @@ pub(crate) async fn make(
                 build: files.record.clone(),
                 job: job.map(|job| job.0),
             };
-            let seeded = match job {
-                None => seeding::run(caller, &seed).await?,
-                Some(job) => seed_for_key(caller, &seed, job, &mut turn).await?,
+            let seeding = async {
+                match job {
+                    None => seeding::run(caller, &seed).await,
+                    Some(job) => seed_for_key(caller, &seed, job, &mut turn).await,
+                }
             };
+            let seeded = tokio::join!(warn(caller, &request.group, &mut files), seeding).1?;
             caller.tell(|| seeding::in_words(&seeded));
             (registered(seeded), Some(files))
         }
@@ -120,6 +122,18 @@ pub(crate) async fn make(
             let _ = cleanup.await;
             Err(failed)
         }
+    }
+}
+
+/// Names what will be wrong with finished files in a group. Nothing is refused, so the files are packed meanwhile.
+async fn warn(caller: &Caller, group: &GroupName, files: &mut Files) {
+    let (teller, group, path) = (caller.clone(), group.clone(), files.path.clone());
+    let omissions = spawn_blocking(move || omissions::tell(&teller, &group, &path, false));
+    if let Some(inspection) = files.inspection.take() {
+        inspection.run(caller).await;
+    }
+    if let Err(error) = omissions.await {
+        caller.console.warn(&format!("warning: the files of the release are not checked: {error}"));
     }
 }
 

@@ -1,6 +1,6 @@
 //! A Linux machine with baton on it: its configuration, its keys, its store of releases, and what its kernel tells.
 //!
-//! * [`config`]: `node.toml`; [`keys`]: the node's files of keys; [`store`]: the releases on its disk; [`hash_cache`]: files that need not be read again; [`daemon`]: baton's own unit
+//! * [`config`]: `node.toml`; [`keys`]: the node's files of keys; [`store`]: the releases on its disk; [`hash_cache`]: files that need not be read again; [`differences`]: files that the scrub has not repaired; [`daemon`]: baton's own unit
 //! * [`follower_state`]: what `baton follow` tells the daemon; [`build_job`]: deployments with a build, which outlast their command
 //! * [`site`]: the files of nginx and PHP-FPM for a group; [`nginx`]: that program and its configuration; [`anchor`]: the way through directories that other users can change
 //! * [`connection`]: TCP and TLS with a key; [`quota`]: bounds on connections; [`clock`]: time since the boot; [`kernel`]: calls that macOS lacks
@@ -12,6 +12,7 @@ pub mod clock;
 pub mod config;
 pub mod connection;
 pub mod daemon;
+pub mod differences;
 pub mod follower_state;
 pub mod hash_cache;
 pub mod kernel;

@@ -40,6 +40,7 @@ use super::{instance, logs, systemd};
 use crate::agent_check::AgentCheck;
 use baton_files::error::StoreError;
 use baton_host::config::{Config, GroupConfig, UnitConfig};
+use baton_host::differences::Differences;
 use baton_host::store::Store;
 
 /// Purpose of the key that hides settings, for its derivation from the node's key.
@@ -250,13 +251,15 @@ impl Services {
     }
 
     /// Reads the files that the groups' directories show. Tells `pace` the size of each read. Blocks.
-    pub fn scrub_directories(&self, pace: &mut dyn FnMut(u64)) {
-        for launcher in self.groups.keys().filter_map(|group| self.launcher(&Slot::First.of(group)))
-        {
-            if let Err(error) = launcher.directory().scrub(pace) {
-                tracing::warn!(group = %launcher.group, %error, "the scrub has not read the whole directory");
-            }
-        }
+    pub fn scrub_directories(&self, pace: &mut dyn FnMut(u64)) -> BTreeMap<GroupName, Differences> {
+        let scrub = |group: &GroupName| {
+            let scrubbed = self.launcher(&Slot::First.of(group))?.directory().scrub(pace);
+            let warn = |error: &std::io::Error| {
+                tracing::warn!(%group, %error, "the scrub has not read the whole directory");
+            };
+            Some((group.clone(), scrubbed.inspect_err(warn).ok()?))
+        };
+        self.groups.keys().filter_map(scrub).collect()
     }
 
     /// Finds out the environment of an instance.

@@ -327,6 +327,7 @@ impl Fleet {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agent::desired_state::DesiredState;
     use crate::fleet::command::{CloseProof, Command, Order};
     use crate::fleet::tests::{Mesh, node};
     use crate::trust::credential::test_signer;
@@ -400,6 +401,20 @@ mod tests {
         mesh.close(1, 1, CloseProof::TaskEnded(TaskOutcome::Succeeded)).unwrap();
         assert!(mesh.grant_task(1).is_err(), "it is done");
         mesh.restarts_one().unwrap();
+    }
+
+    #[test]
+    fn the_other_servers_prepare_the_release_while_one_runs_its_task() {
+        let mut mesh = with_task_on(TaskTime::Before, true);
+        let preparing = |mesh: &Mesh| {
+            let desired = [1, 2, 3].map(|number| DesiredState::of(&mesh.fleet, node(number)));
+            desired.map(|state| state.assignments[&mesh.group].upcoming == Some(mesh.new))
+        };
+        assert_eq!(preparing(&mesh), [false; 3]);
+        mesh.run_task(1, TaskOutcome::Succeeded);
+        assert_eq!(preparing(&mesh), [true; 3]);
+        mesh.grant_task(2).unwrap();
+        assert_eq!(preparing(&mesh), [true, false, true]);
     }
 
     #[test]

@@ -133,13 +133,7 @@ impl Installed {
             // Without a spare copy on this file system, everything is missing.
             let _ = fs::rename(loan.place_of(&top), checkout.join(&top));
             let intact = prune(checkout, &top, &marks)?;
-            let has_parent = |path: &OsString| {
-                Path::new(path).parent().is_some_and(|it| intact.contains(it.as_os_str()))
-            };
-            let mut missing = Vec::from_iter(
-                marks.keys().filter(|it| !intact.contains(*it) && has_parent(it)).cloned(),
-            );
-            missing.extend(intact.is_empty().then(|| top.clone()));
+            let missing = missing(&top, &marks, intact);
             copy(&original, checkout, &missing)?;
             for path in missing {
                 marks.extend(walk(checkout, &path, |path, found| {
@@ -149,7 +143,6 @@ impl Installed {
             loan.tops.insert(top, marks);
         }
         remove(&loan.spare)?;
-        Access::Private.write(self.0.join(MARKS), codec::encode(&(boot, &loan.tops)))?;
         Ok(loan)
     }
 }
@@ -171,8 +164,10 @@ impl Loan {
         fs::rename(directory.join(top), self.place_of(top))
     }
 
-    /// Takes back all tops that the checkout still has.
+    /// Takes back all tops that the checkout still has, and stores their marks. Without this, the next build copies more.
     pub(super) fn end(&self) -> io::Result<()> {
+        let marks = codec::encode(&(clock::boot()?, &self.tops));
+        Access::Private.write(self.spare.with_file_name(MARKS), marks)?;
         self.tops.keys().try_for_each(|top| self.take_back(top, &self.checkout))
     }
 }
@@ -198,13 +193,25 @@ fn tops(original: &Path, checkout: &Path) -> io::Result<Vec<OsString>> {
 }
 
 /// Deletes the entries of a top that differ from their marks, and returns the others.
-fn prune(directory: &Path, top: &OsStr, marks: &Marks) -> io::Result<HashSet<OsString>> {
-    let intact =
-        walk(directory, top, |path, found| match marks.get(path) == Some(&Mark::of(found)) {
-            true => Ok((Some(path.to_owned()), true)),
-            false => remove(&directory.join(path)).map(|()| (None, false)),
-        });
-    intact.map(HashSet::from_iter)
+fn prune(directory: &Path, top: &OsStr, marks: &Marks) -> io::Result<Vec<OsString>> {
+    walk(directory, top, |path, found| match marks.get(path) == Some(&Mark::of(found)) {
+        true => Ok((Some(path.to_owned()), true)),
+        false => remove(&directory.join(path)).map(|()| (None, false)),
+    })
+}
+
+/// Returns the highest entries of a top that are not `intact`.
+fn missing(top: &OsStr, marks: &Marks, intact: Vec<OsString>) -> Vec<OsString> {
+    if intact.is_empty() {
+        return vec![top.to_owned()];
+    } else if intact.len() == marks.len() {
+        return Vec::new();
+    }
+    let intact: HashSet<_> = intact.into_iter().collect();
+    let has_parent = |path: &OsString| {
+        Path::new(path).parent().is_some_and(|it| intact.contains(it.as_os_str()))
+    };
+    marks.keys().filter(|it| !intact.contains(*it) && has_parent(it)).cloned().collect()
 }
 
 /// Visits `top`, if it exists, on several threads. `visit` returns its result for an entry, and whether to go on below it.

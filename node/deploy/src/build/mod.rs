@@ -51,6 +51,7 @@ use command::{Shell, Step};
 use guard::Guard;
 pub(crate) use guard::is_under_way;
 use image::ImageBuild;
+use inspection::Inspection;
 use installed::Loan;
 use taint::Taint;
 
@@ -70,6 +71,8 @@ pub struct Files {
     pub version: Option<Version>,
     /// Inputs of the build, if one has made the files.
     pub record: Option<BuildRecord>,
+    /// Question to their framework, which is still to be asked.
+    pub(crate) inspection: Option<Inspection>,
     /// Runtimes and dependencies among the files.
     loan: Option<Loan>,
     /// Process that deletes the files of the build once this value is gone, also if this command is killed.
@@ -80,7 +83,15 @@ pub struct Files {
 
 impl Files {
     fn at(path: PathBuf) -> Self {
-        Self { path, version: None, record: None, loan: None, _guard: None, _place: None }
+        Self {
+            path,
+            version: None,
+            record: None,
+            inspection: None,
+            loan: None,
+            _guard: None,
+            _place: None,
+        }
     }
 
     /// Moves the runtimes and dependencies out of the files, for the next build.
@@ -301,7 +312,7 @@ async fn make(
         is_clean: is_clean || taint.is_revoked,
         has_logins: key.is_none_or(Credential::manages_builders),
     };
-    let (begun, mut loan, mut caches) = (Instant::now(), None, None);
+    let (begun, mut loan, mut caches, mut inspection) = (Instant::now(), None, None, None);
     let built = match &build.recipe {
         Recipe::Command { command, install, .. } => {
             caller.tell(|| format!("building {service} in {}", directory.display()));
@@ -313,7 +324,7 @@ async fn make(
                 (loan, caches) = (lent, Some(restored));
                 let runtimes = shell.run(Step::Build, checkout, command).await?;
                 if let Some(spec) = file.spec.as_ref().filter(|_| build.output().is_none()) {
-                    inspection::run(&shell, spec).await;
+                    inspection = Inspection::of(&shell, spec).await;
                 }
                 Ok(runtimes)
             };
@@ -364,7 +375,7 @@ async fn make(
         }
         runtime::settle(checkout, &path, file.ships_runtime())?;
     }
-    Ok(Files { loan, _guard: Some(guard), _place: place, ..Files::at(path) })
+    Ok(Files { inspection, loan, _guard: Some(guard), _place: place, ..Files::at(path) })
 }
 
 /// Returns the file with the variables of a build, if there are any. It has no name any more, so it vanishes with this process.

@@ -154,14 +154,21 @@ pub(super) async fn run(
     }
 }
 
-/// Runs the `words` in the unit of a build, and returns the beginning of all that they print, however they end.
-pub(super) async fn output(
+/// Returns the command that runs the `words` in the unit of a build after its end. No guard is needed: the time limit or the
+/// next build stops that unit.
+pub(super) fn question(
     job: &Job<'_>,
-    settings: &[String],
+    mut settings: Vec<String>,
     words: &[String],
-) -> Result<String, Failed> {
+) -> tokio::process::Command {
     let shell = ["/bin/sh", "-c", r#"exec 2>&1; "$@"; exit 0"#, "sh"].map(str::to_owned);
-    let running = systemd_run(job, settings, &[&shell, words].concat()).kill_on_drop(true).spawn();
+    settings.push("CollectMode=inactive-or-failed".to_owned());
+    systemd_run(job, &settings, &[&shell, words].concat())
+}
+
+/// Runs a [`question`], and returns the beginning of all that it prints, however it ends.
+pub(super) async fn output(question: &mut tokio::process::Command) -> Result<String, Failed> {
+    let running = question.kill_on_drop(true).spawn();
     let mut running = running.map_err(|error| Failed::error(format!("systemd-run: {error}")))?;
     let mut bytes = Vec::new();
     if let Some(output) = running.stdout.take() {

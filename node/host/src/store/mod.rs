@@ -62,6 +62,7 @@ pub use pack::{PackProgress, PackRequest, Packed};
 pub use partial::{Begun, Prepared};
 pub use release_file::ReleaseFile;
 pub use release_file::write_release;
+pub use scrub::ScrubResult;
 pub use verify::{digest, read_digest};
 
 use crate::hash_cache::HashCache;

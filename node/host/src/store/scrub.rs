@@ -6,10 +6,11 @@ use std::os::unix::fs::MetadataExt as _;
 use baton_protocol::artifact::manifest::ManifestEntry;
 use baton_protocol::id::ReleaseId;
 
-use super::layout::TREE;
+use super::layout::{MANIFEST, TREE};
 use super::verify::read_digest;
 use super::{Store, read_manifest};
 use crate::anchor::Anchor;
+use crate::differences::Differences;
 use crate::hash_cache::Scrubbed;
 
 /// Comparison of a file with its manifest. A release has the last value that any of its files has.
@@ -18,32 +19,51 @@ enum Finding {
     Intact,
     Corrupt,
     /// The file differs, and a person or the service may have written it. A repair would take it
-    /// from a process that runs, so the release is left to the check before its next start.
+    /// from a process that runs, so the release is left to a person, or to its next start.
     Edited,
 }
 
+/// Result of one pass over the store.
+#[derive(Debug, Default)]
+pub struct ScrubResult {
+    /// Releases whose only differences are faults of the disk.
+    pub corrupt: Vec<ReleaseId>,
+    /// Files of the other releases that differ.
+    pub differences: Vec<Differences>,
+}
+
 impl Store {
-    /// Reads each file of the staged releases once, and returns the releases to repair now. Tells
-    /// `pace` the size of each read. No later check trusts a file that differs.
-    pub fn scrub(&self, pace: &mut dyn FnMut(u64)) -> Vec<ReleaseId> {
-        let mut by_inode = HashMap::new();
-        let mut examine = |release: ReleaseId| {
-            let dir = self.release_dir(release).ok()?;
-            let (manifest, tree) =
-                (read_manifest(&dir, release).ok()?, Anchor::open(&dir.join(TREE)).ok()?);
+    /// Reads each file of the staged releases once. Tells `pace` the size of each read. No later
+    /// check trusts a file that differs.
+    pub fn scrub(&self, pace: &mut dyn FnMut(u64)) -> ScrubResult {
+        let (mut by_inode, mut result) = (HashMap::new(), ScrubResult::default());
+        for release in self.list().into_iter().map(|staged| staged.id) {
+            let Ok(dir) = self.release_dir(release) else { continue };
+            let (Ok(manifest), Ok(tree)) =
+                (read_manifest(&dir, release), Anchor::open(&dir.join(TREE)))
+            else {
+                let mut differences = Differences::below(dir.clone());
+                differences.add(if dir.join(TREE).is_dir() { MANIFEST } else { TREE }.as_ref());
+                result.differences.push(differences);
+                continue;
+            };
+            let (mut worst, mut differences) =
+                (Finding::Intact, Differences::below(dir.join(TREE)));
             let files = manifest.entries().iter().filter(|entry| !entry.kind.chunks().is_empty());
-            let findings = files
-                .take_while(|_| self.is_staged(release))
-                .map(|entry| (self.scrub_file(&tree, entry, &mut by_inode, pace), &entry.path));
-            let (finding, path) = findings.max()?;
-            if finding == Finding::Edited && self.is_staged(release) {
-                let path = dir.join(TREE).join(path);
-                tracing::warn!(path = %path.display(), "a file differs from its release; to restore it: baton release scrub");
+            for entry in files.take_while(|_| self.is_staged(release)) {
+                let finding = self.scrub_file(&tree, entry, &mut by_inode, pace);
+                if finding != Finding::Intact {
+                    differences.add(entry.path.as_ref());
+                }
+                worst = worst.max(finding);
             }
-            Some(finding)
-        };
-        let staged = self.list().into_iter().map(|staged| staged.id);
-        staged.filter(|release| examine(*release) == Some(Finding::Corrupt)).collect()
+            match worst {
+                Finding::Intact => {}
+                Finding::Corrupt => result.corrupt.push(release),
+                Finding::Edited => result.differences.push(differences),
+            }
+        }
+        result
     }
 
     fn scrub_file(

@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(server.store.retain(&[second].into()).unwrap(), [server.first]);
         assert_eq!(fs::read(server.page(second)).unwrap(), b"rot");
         assert!(!server.is_damaged(second), "the file was read");
-        assert_eq!(server.store.scrub(&mut |_| {}), [second]);
+        assert_eq!(server.store.scrub(&mut |_| {}).corrupt, [second]);
         assert!(server.is_damaged(second));
     }
 
@@ -236,16 +236,21 @@ mod tests {
         assert_eq!(server.page(server.first).metadata().unwrap().nlink(), 3);
         server.corrupt();
         let mut bytes = 0;
-        assert_eq!(server.store.scrub(&mut |read| bytes += read), [server.first, second]);
+        assert_eq!(server.store.scrub(&mut |read| bytes += read).corrupt, [server.first, second]);
         assert_eq!(bytes, 3);
     }
 
     #[test]
-    fn the_scrub_leaves_an_edit_to_the_next_start() {
+    fn the_scrub_names_an_edit_until_the_file_is_replaced() {
         let server = Server::new();
         server.edit("two");
-        assert_eq!(server.store.scrub(&mut |_| {}), []);
+        let (result, page) = (server.store.scrub(&mut |_| {}), server.page(server.first));
+        assert_eq!(result.corrupt, []);
         assert!(server.is_damaged(server.first));
+        server.mount(server.first);
+        assert_eq!(result.differences[0].first_remaining(), Some(&*page));
+        fs::write(&page, "one").unwrap();
+        assert_eq!(result.differences[0].first_remaining(), None);
     }
 
     #[test]

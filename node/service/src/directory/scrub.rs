@@ -3,44 +3,53 @@
 
 use std::fs;
 use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use baton_host::hash_cache::Scrubbed;
+use baton_host::differences::Differences;
 
-use super::record::{open_plain, walk};
+use super::record::{Content, key, open_plain, walk};
+use super::site::View;
 use super::{Anchor, CURRENT, Directory};
 
 /// Size of one read.
 const READ_BYTES: u64 = 256 * 1024;
 
 impl Directory {
-    /// Hashes the files in service again, so that the next switch replaces a corrupt one. Tells
-    /// `pace` the size of each read. This takes no lock, and so holds up no switch.
-    pub(crate) fn scrub(&self, pace: &mut dyn FnMut(u64)) -> io::Result<()> {
-        if self.shown().is_none() {
-            return Ok(());
-        }
+    /// Hashes the files in service again, and returns those that differ from their record. The next switch
+    /// replaces them. Tells `pace` the size of each read. This takes no lock, and so holds up no switch.
+    pub(crate) fn scrub(&self, pace: &mut dyn FnMut(u64)) -> io::Result<Differences> {
+        let mut differences = Differences::below(self.path.clone());
+        let name = fs::read_link(self.views.join(CURRENT)).unwrap_or_default();
+        let Some(view) = name.to_str().and_then(View::named) else { return Ok(differences) };
         let views = Anchor::reach(&self.views)?;
-        let (view, cache) =
-            (views.below(&fs::read_link(views.join(CURRENT))?)?, self.draft.hash_cache(&views));
-        walk(&view, Path::new(""), &mut |place, path, found| {
+        let (record, cache) = (view.record(&views), self.draft.hash_cache(&views));
+        walk(&views.below(&name)?, Path::new(""), &mut |place, path, found| {
             if !found.is_file() {
                 return Ok(());
             }
-            let file = open_plain(place)?;
-            let read = || {
-                let (mut hasher, size) = (blake3::Hasher::new(), file.metadata()?.len());
-                for offset in (0..size.max(1)).step_by(READ_BYTES as usize) {
-                    pace(READ_BYTES.min(size - offset));
-                    hasher.update_reader((&file).take(READ_BYTES))?;
-                }
-                Ok(hasher.finalize())
-            };
-            if cache.scrub(&file, read) == Scrubbed::Corrupt {
-                let path = self.path.join(path);
-                tracing::warn!(path = %path.display(), "the disk has corrupted a file, which the next deployment replaces");
+            let hash = cache.read(found.into(), || read(place, found.len(), pace));
+            let recorded = record.as_ref().and_then(|record| record.made.get(&key(&path)));
+            // A switch during this pass may have replaced the file.
+            let is_served =
+                || self.path.join(&path).metadata().is_ok_and(|it| it.ino() == found.ino());
+            if recorded.is_some()
+                && hash.ok().map(Content::File).as_ref() != recorded
+                && is_served()
+            {
+                differences.add(&path);
             }
             Ok(())
-        })
+        })?;
+        Ok(differences)
     }
+}
+
+fn read(place: &Path, size: u64, pace: &mut dyn FnMut(u64)) -> io::Result<blake3::Hash> {
+    let (file, mut hasher) = (open_plain(place)?, blake3::Hasher::new());
+    for offset in (0..size.max(1)).step_by(READ_BYTES as usize) {
+        pace(READ_BYTES.min(size - offset));
+        hasher.update_reader((&file).take(READ_BYTES))?;
+    }
+    Ok(hasher.finalize())
 }

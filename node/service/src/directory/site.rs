@@ -44,7 +44,7 @@ pub(super) struct View {
 }
 
 impl View {
-    fn named(name: &str) -> Option<Self> {
+    pub(super) fn named(name: &str) -> Option<Self> {
         let (number, release) = name.split_once('-')?;
         Some(Self { number: number.parse().ok()?, release: release.parse().ok()? })
     }
@@ -55,6 +55,11 @@ impl View {
 
     pub(super) fn record_name(self) -> String {
         format!("{}.record", self.number)
+    }
+
+    pub(super) fn record(self, views: &Anchor) -> Option<Record> {
+        let bytes = fs::read(views.join(self.record_name())).ok()?;
+        serde_json::from_slice(&bytes).ok().filter(|it: &Record| it.view == self.name())
     }
 
     pub(super) fn link_name(self) -> String {
@@ -126,8 +131,7 @@ impl Site<'_> {
 
     /// Returns the record of a view. An older baton has written none.
     pub(super) fn record(&self, view: View) -> Option<Record> {
-        let bytes = fs::read(self.views.join(view.record_name())).ok()?;
-        serde_json::from_slice(&bytes).ok().filter(|it: &Record| it.view == view.name())
+        view.record(&self.views)
     }
 
     /// Replaces the record of a view. It names the files of the release, so only the daemon may read it.

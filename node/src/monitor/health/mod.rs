@@ -21,6 +21,7 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::Board;
+use crate::driver::ScrubReport;
 use baton_api::health::{NodeHealth, ServiceProblem, follower_unit};
 use baton_balancer::HaProxy;
 use baton_files::paths::current_link;
@@ -73,6 +74,7 @@ pub(crate) struct SelfCheck {
     known: NodeHealth,
     config: Arc<Config>,
     setup: setup::Setup,
+    scrubbed: ScrubReport,
     targets: Vec<Target>,
     /// All groups of the mesh. A node can follow a source for any of them.
     all_groups: Vec<GroupName>,
@@ -146,6 +148,7 @@ impl SelfCheck {
             },
             config: Arc::clone(config),
             setup: setup::Setup::new(node, config),
+            scrubbed: board.scrubbed.get().map(|it| it.borrow().clone()).unwrap_or_default(),
             targets: targets.map(|(_, member)| Target::from(member)).collect(),
             all_groups: fleet.groups().keys().cloned().collect(),
             adopted: adopted.map(|(name, _)| name.clone()).collect(),
@@ -183,16 +186,23 @@ impl SelfCheck {
                 .map(|group| (group.clone(), Fitness::variables_of(&config, group)));
             all.filter(|(_, problems)| !problems.is_empty()).collect()
         });
-        let (config, groups, setup) =
-            (Arc::clone(&self.config), self.all_groups.clone(), self.setup);
+        let (config, groups, setup, scrubbed) =
+            (Arc::clone(&self.config), self.all_groups.clone(), self.setup, self.scrubbed);
         let compared = tokio::task::spawn_blocking(move || {
-            (setup.drift(), setup.stopped_sites(), setup.local(&config, &groups))
+            (
+                setup.drift(),
+                setup.stopped_sites(),
+                setup.local(&config, &groups),
+                scrubbed.remaining(),
+            )
         });
-        let (drift, stopped_sites, local_setup) = compared.await.unwrap_or_default();
+        let (drift, stopped_sites, local_setup, differing_files) =
+            compared.await.unwrap_or_default();
         let health = NodeHealth {
             drift,
             stopped_sites,
             local_setup,
+            differing_files,
             variables: variables.await.unwrap_or_default(),
             has_open_page: self.config.monitoring.web_listen.is_some()
                 && self.config.monitoring.web_sign_in == Some(false),

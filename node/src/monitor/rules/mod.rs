@@ -46,12 +46,13 @@ const CERTAIN: [Rule; 10] = [
 ];
 
 /// Rules that may catch a server in the middle of a change. Their findings need a second look.
-const DOUBTFUL: [Rule; 9] = [
+const DOUBTFUL: [Rule; 10] = [
     servers::stopped_sites,
     drift::check,
     connections::check,
     servers::clocks,
     servers::damaged_releases,
+    servers::differing_files,
     servers::versions,
     balancer::check,
     followers::absences,

@@ -109,6 +109,28 @@ pub fn damaged_releases(seen: &Observations) -> Vec<Finding> {
     found
 }
 
+/// Names files that the scrub has not repaired, because they may be edits.
+pub fn differing_files(seen: &Observations) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for NodeHealth { node, differing_files, .. } in &seen.health.nodes {
+        found.extend(differing_files.iter().map(|file| {
+            let problem = format!(
+                "{} differs from its release, by an edit or a fault of the disk",
+                file.path
+            );
+            let finding = FindingKind::Damage.of_server(node, problem);
+            match &file.group {
+                Some(group) => finding.in_group(group.as_str()).fix(
+                    Fix::restart(group)
+                        .hint("to restore it; with two slots, deploy a new version instead"),
+                ),
+                None => finding.fix(Fix::scrub().on(node).hint("to restore it")),
+            }
+        }));
+    }
+    found
+}
+
 /// Names servers that fail to send notifications.
 pub fn notifications(seen: &Observations) -> Vec<Finding> {
     let mut found = Vec::new();

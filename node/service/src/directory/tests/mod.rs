@@ -449,12 +449,14 @@ fn a_switch_reads_no_unchanged_file_and_replaces_one_that_the_scrub_has_found_co
     cache.read((&logo.metadata().unwrap()).into(), || Ok(blake3::hash(b"logo"))).unwrap();
     (2..=7).for_each(|number| server.show(number, Linking::Whole));
     assert_eq!(server.read("shop/logo").unwrap(), "rot!", "the file was read");
-    server.directory.scrub(&mut |_| {}).unwrap();
+    let differences = server.directory.scrub(&mut |_| {}).unwrap();
+    assert_eq!(differences.first_remaining(), Some(&*logo));
     server.show(8, Linking::Whole);
+    assert_eq!(differences.first_remaining(), None);
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
 
     edit("logo");
-    server.directory.scrub(&mut |_| {}).unwrap();
+    assert_eq!(server.directory.scrub(&mut |_| {}).unwrap().first_remaining(), None);
     edit("mine");
     server.show(9, Linking::Whole);
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
