@@ -13,13 +13,16 @@ type Identity = Option<(u64, u64, i64, i64)>;
 #[derive(Clone, Debug)]
 pub struct Differences {
     top: PathBuf,
+    /// Directory whose replacement ends all differences, with its inode.
+    copy: (PathBuf, Option<u64>),
     files: Vec<(PathBuf, Identity)>,
 }
 
 impl Differences {
-    /// Returns an empty list for the tree at `top`.
-    pub fn below(top: PathBuf) -> Self {
-        Self { top, files: Vec::new() }
+    /// Returns an empty list for the tree at `top`, which shows the directory `copy`.
+    pub fn below(top: PathBuf, copy: PathBuf) -> Self {
+        let inode = inode(&copy);
+        Self { top, copy: (copy, inode), files: Vec::new() }
     }
 
     /// Adds a path within the tree, unless it is a cache that Python rewrites by itself.
@@ -34,11 +37,16 @@ impl Differences {
     /// Returns the first file that nobody has replaced since. Blocks.
     pub fn first_remaining(&self) -> Option<&Path> {
         let (path, _) = self.files.iter().find(|(path, found)| identity(path) == *found)?;
-        self.top.exists().then_some(path)
+        let (copy, found) = &self.copy;
+        (inode(copy)? == (*found)?).then_some(path)
     }
 }
 
 fn identity(path: &Path) -> Identity {
     let found = path.metadata().ok()?;
     Some((found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
+}
+
+fn inode(path: &Path) -> Option<u64> {
+    identity(path).map(|(inode, ..)| inode)
 }

@@ -293,13 +293,12 @@ impl Dockerfile {
     }
 
     /// Returns the text for an engine. Each step with a secret also mounts the secret `mark`, which does not exist. An engine's cache
-    /// ignores the values of secrets, but not their ids, so another mark runs these steps again. Each stage gets the `label`, if any.
-    pub fn marked(&self, mark: &str, label: Option<&str>) -> String {
+    /// ignores the values of secrets, but not their ids, so another mark runs these steps again. Each stage begins with the `instruction`.
+    pub fn marked(&self, mark: &str, instruction: &str) -> String {
         let mounts = self.secrets.keys().map(|at| (*at, format!("--mount=type=secret,id={mark} ")));
-        let labels =
-            self.stages.iter().filter_map(|it| Some((it.begins, format!("\nLABEL {}", label?))));
+        let first = self.stages.iter().map(|stage| (stage.begins, format!("\n{instruction}")));
         let mut text = self.text.clone();
-        for (at, inserted) in BTreeMap::from_iter(mounts.chain(labels)).into_iter().rev() {
+        for (at, inserted) in BTreeMap::from_iter(mounts.chain(first)).into_iter().rev() {
             text.insert_str(at, &inserted);
         }
         text
@@ -321,7 +320,7 @@ mod tests {
         );
         assert_eq!(file.secrets(), ["KEY"].into());
         assert_eq!(
-            file.marked("m", Some("l=1")),
+            file.marked("m", "LABEL l=1"),
             "from base as a\nLABEL l=1\r\nRUN echo --mount=type=secret,id=NO\r\nRUN --mount=type=cache,target=/c \\\r\n  --mount=type=secret,id=m \
              --mount=target=/x/KEY,type=secret make\r\n"
         );

@@ -192,6 +192,9 @@ impl<'a> ImageBuild<'a> {
             Ok(()) => self.save(&tag, definition).await,
             Err(failed) => Err(self.with_advice(failed)),
         };
+        if job.is_clean && place.is_ok() {
+            layers.store_generation()?;
+        }
         if let Err(why) = layers.close(&tag, place.is_ok()).await {
             caller.console.warn(&format!("warning: old layers of builds stay in {engine}: {why}"));
         }
@@ -277,7 +280,7 @@ impl<'a> ImageBuild<'a> {
             format!("baton-{:.16}", blake3::hash(&serde_json::to_vec(keys)?).to_hex().as_str());
         let dockerfile = put(
             files.join("Dockerfile"),
-            &self.dockerfile.marked(&mark, layers.label().as_deref()),
+            &self.dockerfile.marked(&mark, &layers.first_instruction()),
         )?;
         let ignored = put(files.join("Dockerfile.dockerignore"), &self.ignored()?)?;
         let mut words = match engine {
@@ -318,7 +321,8 @@ impl<'a> ImageBuild<'a> {
                 .filter_map(|(name, value)| Some(format!("--build-arg={name}={}", value?))),
         );
         // This comes last, so that no project can name the directories that another group keeps between builds.
-        let own_caches = format!("--build-arg=BUILDKIT_CACHE_MOUNT_NS=baton-{}", job.group);
+        let own_caches =
+            format!("--build-arg=BUILDKIT_CACHE_MOUNT_NS=baton-{}", layers.generation());
         words.extend((engine == Engine::Docker).then_some(own_caches));
         Ok(words)
     }

@@ -30,6 +30,9 @@ pub(super) struct Layers {
     engine: Engine,
     group: GroupName,
     begun: Timestamp,
+    /// Part of each key in Docker's cache, which a successful clean build replaces. Otherwise groups would share
+    /// their layers, and a reverted commit would bring back those from before a clean build.
+    generation: blake3::Hash,
     /// Beginnings of the ids that podman has printed.
     used: BTreeSet<String>,
 }
@@ -59,14 +62,19 @@ struct Image {
 }
 
 impl Layers {
+    fn new(engine: Engine, group: &GroupName) -> Self {
+        let begun = Timestamp::now();
+        let generation = blake3::hash(format!("{group} {begun}").as_bytes());
+        Self { engine, group: group.clone(), begun, generation, used: BTreeSet::new() }
+    }
+
     /// Begins a build, after it has removed what an interrupted one has left. A clean build also gets empty cache mounts.
     pub(super) async fn open(
         engine: Engine,
         group: &GroupName,
         is_clean: bool,
     ) -> Result<Self, Failed> {
-        let layers =
-            Self { engine, group: group.clone(), begun: Timestamp::now(), used: BTreeSet::new() };
+        let mut layers = Self::new(engine, group);
         let scratch = layers.scratch();
         let made =
             Access::Private.directory(DIRECTORY).and_then(|()| Access::Private.directory(&scratch));
@@ -82,7 +90,29 @@ impl Layers {
         if engine == Engine::Podman {
             layers.remove_working_containers().await.map_err(Failed::error)?;
         }
+        if !is_clean {
+            let stored = std::fs::read(Self::generation_file(group)).unwrap_or_default();
+            match blake3::Hash::from_hex(stored) {
+                Ok(generation) => layers.generation = generation,
+                Err(_) => layers.store_generation()?,
+            }
+        }
         Ok(layers)
+    }
+
+    pub(super) fn generation(&self) -> String {
+        format!("{:.16}", self.generation.to_hex().as_str())
+    }
+
+    /// Lets later builds use the layers of this one, and no earlier generation.
+    pub(super) fn store_generation(&self) -> Result<(), Failed> {
+        let file = Self::generation_file(&self.group);
+        replace_private(&file, &self.generation.to_string())
+            .map_err(|error| Failed::error(format!("{}: {error}", file.display())))
+    }
+
+    fn generation_file(group: &GroupName) -> PathBuf {
+        PathBuf::from(DIRECTORY).join(format!("{group}@generation"))
     }
 
     /// Returns the directory for the engine's temporary files.
@@ -94,9 +124,16 @@ impl Layers {
         PathBuf::from(DIRECTORY).join(group.as_str())
     }
 
-    /// Returns the label that each stage must get, if any.
-    pub(super) fn label(&self) -> Option<String> {
-        (self.engine == Engine::Podman).then(|| format!("baton.build={}", self.group))
+    /// Returns the instruction that makes the layers of a stage the group's own.
+    pub(super) fn first_instruction(&self) -> String {
+        match self.engine {
+            Engine::Docker => format!("ARG BATON_CACHE={}", self.generation()),
+            Engine::Podman => format!("LABEL {}", self.label()),
+        }
+    }
+
+    fn label(&self) -> String {
+        format!("baton.build={}", self.group)
     }
 
     /// Takes a line of the build's output.
@@ -127,8 +164,7 @@ impl Layers {
 
     /// Removes all layers that only this group's builds have made.
     pub(super) async fn remove_all(engine: Engine, group: &GroupName) -> Result<(), String> {
-        let layers =
-            Self { engine, group: group.clone(), begun: Timestamp::now(), used: BTreeSet::new() };
+        let layers = Self::new(engine, group);
         if engine == Engine::Podman {
             return layers.prune_images().await;
         }
@@ -154,9 +190,9 @@ impl Layers {
         PathBuf::from(DIRECTORY).join(format!("{group}@docker.json"))
     }
 
-    /// Returns the list of a group, and its scratch directory.
-    pub(super) fn places(group: &GroupName) -> [PathBuf; 2] {
-        [Self::list_file(group), Self::scratch_of(group)]
+    /// Returns the list of a group, its generation and its scratch directory.
+    pub(super) fn places(group: &GroupName) -> [PathBuf; 3] {
+        [Self::list_file(group), Self::generation_file(group), Self::scratch_of(group)]
     }
 
     async fn list<T: DeserializeOwned>(&self, words: &[&str]) -> Result<Vec<T>, String> {
@@ -167,7 +203,7 @@ impl Layers {
     }
 
     async fn images(&self) -> Result<Vec<Image>, String> {
-        let filter = format!("--filter=label={}", self.label().unwrap_or_default());
+        let filter = format!("--filter=label={}", self.label());
         self.list(&["images", "--all", "--sort=created", "--format=json", &filter]).await
     }
 

@@ -42,13 +42,13 @@ impl Store {
             let (Ok(manifest), Ok(tree)) =
                 (read_manifest(&dir, release), Anchor::open(&dir.join(TREE)))
             else {
-                let mut differences = Differences::below(dir.clone());
+                let mut differences = Differences::below(dir.clone(), dir.clone());
                 differences.add(if dir.join(TREE).is_dir() { MANIFEST } else { TREE }.as_ref());
                 result.differences.push(differences);
                 continue;
             };
             let (mut worst, mut differences) =
-                (Finding::Intact, Differences::below(dir.join(TREE)));
+                (Finding::Intact, Differences::below(dir.join(TREE), dir));
             let files = manifest.entries().iter().filter(|entry| !entry.kind.chunks().is_empty());
             for entry in files.take_while(|_| self.is_staged(release)) {
                 let finding = self.scrub_file(&tree, entry, &mut by_inode, pace);

@@ -19,7 +19,7 @@ impl Directory {
     /// Hashes the files in service again, and returns those that differ from their record. The next switch
     /// replaces them. Tells `pace` the size of each read. This takes no lock, and so holds up no switch.
     pub(crate) fn scrub(&self, pace: &mut dyn FnMut(u64)) -> io::Result<Differences> {
-        let mut differences = Differences::below(self.path.clone());
+        let mut differences = Differences::below(self.path.clone(), self.views.join(CURRENT));
         let name = fs::read_link(self.views.join(CURRENT)).unwrap_or_default();
         let Some(view) = name.to_str().and_then(View::named) else { return Ok(differences) };
         let views = Anchor::reach(&self.views)?;
@@ -41,6 +41,18 @@ impl Directory {
             }
             Ok(())
         })?;
+        let is_missing = |path: &&String| {
+            views
+                .join(&name)
+                .join(path)
+                .symlink_metadata()
+                .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        };
+        let made = record.iter().flat_map(|record| record.made.keys());
+        let missing = Vec::from_iter(made.filter(is_missing));
+        if fs::read_link(views.join(CURRENT))? == name {
+            missing.iter().for_each(|path| differences.add(path.as_ref()));
+        }
         Ok(differences)
     }
 }

@@ -120,11 +120,10 @@ pub fn differing_files(seen: &Observations) -> Vec<Finding> {
             );
             let finding = FindingKind::Damage.of_server(node, problem);
             match &file.group {
-                Some(group) => finding.in_group(group.as_str()).fix(
-                    Fix::restart(group)
-                        .hint("to restore it; with two slots, deploy a new version instead"),
-                ),
-                None => finding.fix(Fix::scrub().on(node).hint("to restore it")),
+                Some(group) => finding.in_group(group.as_str()).fix(Fix::restart(group).hint(
+                    "to restore all files (a group with two slots needs a new version for that)",
+                )),
+                None => finding.fix(Fix::scrub().on(node).hint("to restore all files")),
             }
         }));
     }

@@ -131,6 +131,45 @@ fn five_commands_deploy_a_dockerfile_with_podman() {
     five_commands("podman");
 }
 
+#[test]
+fn docker_keeps_the_layers_of_the_last_successful_clean_build_for_one_group() {
+    let Some(lab) = from_laptop(System::Usual, &[]) else { return };
+    lab["web1"].start_engine("docker", true);
+    put_base(&lab["web1"], "docker");
+    lab["laptop"].put_in_project(
+        "Dockerfile",
+        r#"FROM base:1
+RUN head -c 8 /dev/urandom | md5sum >/packages
+COPY index.html /
+RUN ! grep broken /index.html
+EXPOSE 8080
+CMD ["sh", "-c", "trap exit TERM; httpd -f -p 8080 & wait"]
+"#,
+    );
+    typed(&lab, "touch index.html && baton new", 0);
+    for (group, port) in [("web", 8000), ("staging", 8001)] {
+        let create =
+            format!("baton group create {group} --servers web1 --port {port} --kind docker --yes");
+        typed(
+            &lab,
+            &format!("{create} && baton group set {group} --min-healthy 1s --allow-downtime"),
+            0,
+        );
+    }
+    let packages = |page: &str, options: &str, code, port: u16| {
+        typed(&lab, &format!("echo {page} >index.html && baton deploy {options}"), code);
+        lab["lb1"].output(&format!("curl -sf web1:{port}/packages"))
+    };
+    let old = packages("one", "-g web --version v1", 0, 8000);
+    let new = packages("two", "-g web --version v2 --clean-build", 0, 8000);
+    assert_ne!(new, old);
+    packages("broken", "-g web --version v3 --clean-build", 2, 8000);
+    // With the very same sources, baton would take the files of v1 without a build.
+    typed(&lab, "touch notes", 0);
+    assert_eq!(packages("one", "-g web --version v4", 0, 8000), new);
+    assert!(![old, new].contains(&packages("three", "-g staging --version v5", 0, 8001)));
+}
+
 fn on_a_builder(engine: &str) {
     let Some(lab) = from_laptop(System::Usual, &["build1"]) else { return };
     let (web1, builder) = (&lab["web1"], &lab["build1"]);

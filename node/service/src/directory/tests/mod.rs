@@ -461,4 +461,10 @@ fn a_switch_reads_no_unchanged_file_and_replaces_one_that_the_scrub_has_found_co
     server.show(9, Linking::Whole);
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
     assert_eq!(server.read("shop.baton-data/edited-9/logo").unwrap(), "mine");
+
+    // Only root could delete a file of a view as it is.
+    let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+    fs::set_permissions(&server.directory.path, open).unwrap();
+    fs::remove_file(&logo).unwrap();
+    assert_eq!(server.directory.scrub(&mut |_| {}).unwrap().first_remaining(), Some(&*logo));
 }
