@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use std::thread::sleep;
 use std::time::Duration;
 
-use baton_api::health::DifferingFile;
 use baton_host::differences::Differences;
 use baton_host::store::Store;
 use baton_protocol::agent::releases::StoreEvent;
@@ -30,21 +29,8 @@ const READ_BYTES_MIN: u64 = 32 * 1024;
 /// Differences that the last pass has left alone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ScrubReport {
-    store: Vec<Differences>,
-    directories: BTreeMap<GroupName, Differences>,
-}
-
-impl ScrubReport {
-    /// Returns one file that still differs for the store, and one for each directory. Blocks.
-    pub(crate) fn remaining(&self) -> Vec<DifferingFile> {
-        let first = |group: Option<&GroupName>, differences: &Differences| {
-            let path = differences.first_remaining()?.display().to_string();
-            Some(DifferingFile { path, group: group.cloned() })
-        };
-        let stored = self.store.iter().find_map(|files| first(None, files));
-        let served = self.directories.iter().filter_map(|(group, files)| first(Some(group), files));
-        stored.into_iter().chain(served).collect()
-    }
+    pub(crate) store: Vec<Differences>,
+    pub(crate) directories: BTreeMap<GroupName, Differences>,
 }
 
 /// Starts the thread. It ends with the node.

@@ -22,11 +22,12 @@ use serde::{Deserialize, Serialize};
 
 use super::Board;
 use crate::driver::ScrubReport;
-use baton_api::health::{NodeHealth, ServiceProblem, follower_unit};
+use baton_api::health::{DifferingFile, NodeHealth, ServiceProblem, follower_unit};
 use baton_balancer::HaProxy;
 use baton_files::paths::current_link;
 use baton_host::clock::wall_ms;
 use baton_host::config::Config;
+use baton_host::differences::Differences;
 use baton_host::follower_state;
 use baton_service::fitness::Fitness;
 use baton_service::systemd;
@@ -193,7 +194,7 @@ impl SelfCheck {
                 setup.drift(),
                 setup.stopped_sites(),
                 setup.local(&config, &groups),
-                scrubbed.remaining(),
+                differing_files(&scrubbed),
             )
         });
         let (drift, stopped_sites, local_setup, differing_files) =
@@ -234,6 +235,17 @@ fn damaged_releases(node: &Node) -> BTreeMap<String, String> {
         Some((format!("{} {}", header.service, header.version), damage.to_owned()))
     });
     damaged.collect()
+}
+
+/// Returns one file that still differs for the store, and one for each directory. Blocks.
+fn differing_files(report: &ScrubReport) -> Vec<DifferingFile> {
+    let first = |group: Option<&GroupName>, differences: &Differences| {
+        let path = differences.first_remaining()?.display().to_string();
+        Some(DifferingFile { path, group: group.cloned() })
+    };
+    let stored = report.store.iter().find_map(|files| first(None, files));
+    let served = report.directories.iter().filter_map(|(group, files)| first(Some(group), files));
+    stored.into_iter().chain(served).collect()
 }
 
 fn has_stopped_follower(group: &GroupName) -> bool {
