@@ -82,7 +82,7 @@ impl From<&Metadata> for FileState {
 
 impl FileState {
     /// Returns whether a further write would show. One within the same tick of the clock would not.
-    fn is_settled(self) -> bool {
+    pub(crate) fn is_settled(self) -> bool {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         self.modified < now.saturating_sub(SETTLED_AFTER).as_nanos().cast_signed()
     }

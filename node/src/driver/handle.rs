@@ -112,7 +112,7 @@ pub struct NodeHandle {
     pub(super) contact: Contact,
     /// Whether the disk has room for the state.
     pub(crate) room: crate::disk::Room,
-    pub(crate) scrubbed: watch::Receiver<super::ScrubReport>,
+    pub(crate) scrub: super::Scrub,
     pub(super) publishes: bool,
     pub(super) store: Arc<Store>,
     pub(super) gates: Arc<BTreeMap<GateName, GateConfig>>,

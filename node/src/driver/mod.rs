@@ -35,7 +35,7 @@ pub use error::NodeError;
 pub(crate) use handle::LEADER_ANSWERS_WITHIN;
 pub use handle::{NodeHandle, Seed, SeedError, Seeded};
 pub use requests::{AnswerQuery, QueryReply};
-pub(crate) use scrub::ScrubReport;
+pub(crate) use scrub::Scrub;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -155,9 +155,9 @@ pub async fn start(
         Services::new(&config, groups, Arc::clone(&store), shim, agent_check, identity.key.seed());
     let services = Arc::new(services);
     let (tell_applied, applied) = watch::channel(None);
-    let (tell_scrubbed, scrubbed) = watch::channel(ScrubReport::default());
+    let (tell_result, results) = mpsc::channel(RESULTS_MAX);
     let handle = NodeHandle {
-        scrubbed,
+        scrub: Scrub::start(&config.data_dir, &store, &services, tell_result.clone())?,
         applied,
         requests,
         data_dir: config.data_dir.clone(),
@@ -173,8 +173,6 @@ pub async fn start(
     let Net { handle: net, events, bulk } = net;
     let (store_commands, stored) = storage::start(Arc::clone(&store), Engines::of(&config), bulk)?;
     let (tell_service, instances) = mpsc::channel(SERVICE_EVENTS_MAX);
-    let (tell_result, results) = mpsc::channel(RESULTS_MAX);
-    scrub::start(&store, &services, tell_result.clone(), tell_scrubbed)?;
     let (tell_gate, gates) = mpsc::channel(GATES_MAX);
     let (uploads, failed_uploads) = Uploads::new(Arc::clone(&store), net.clone());
     let hurry = Arc::new(Notify::new());

@@ -2,17 +2,22 @@
 //! hashes, so nothing else would notice a faulty disk.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::sleep;
 use std::time::Duration;
 
+use baton_files::file::replace_private;
 use baton_host::differences::Differences;
 use baton_host::store::Store;
 use baton_protocol::agent::releases::StoreEvent;
 use baton_protocol::id::GroupName;
 use baton_protocol::node::Input;
 use baton_service::services::Services;
-use tokio::sync::{mpsc, watch};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
 
 /// Pause before the first pass, which leaves the disk to services that start after a boot.
 const FIRST_PAUSE: Duration = Duration::from_secs(600);
@@ -26,44 +31,113 @@ const BYTES_PER_SECOND_MAX: u64 = 4 * 1024 * 1024;
 /// Size that a smaller read counts as. This also limits the reads, to 128 a second.
 const READ_BYTES_MIN: u64 = 32 * 1024;
 
+/// File in the data directory with the report, so that a restart of the daemon ends no problem.
+const REPORT_FILE: &str = "scrub.json";
+
 /// Differences that the last pass has left alone.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ScrubReport {
-    pub(crate) store: Vec<Differences>,
-    pub(crate) directories: BTreeMap<GroupName, Differences>,
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Report {
+    store: Vec<Differences>,
+    directories: BTreeMap<GroupName, Differences>,
 }
 
-/// Starts the thread. It ends with the node.
-pub(super) fn start(
-    store: &Arc<Store>,
-    services: &Arc<Services>,
-    tell: mpsc::Sender<Input>,
-    reports: watch::Sender<ScrubReport>,
-) -> std::io::Result<()> {
-    // A sleeping thread must not keep the lock of the store.
-    let (store, services) = (Arc::downgrade(store), Arc::downgrade(services));
-    let run = move || {
-        sleep(FIRST_PAUSE);
-        while let Some(report) = pass(&store, &services, &tell) {
-            reports.send_replace(report);
-            sleep(PAUSE);
-        }
-    };
-    std::thread::Builder::new().name("scrub".to_owned()).spawn(run).map(drop)
+/// Handle of the thread, which ends with the last handle.
+#[derive(Clone)]
+pub(crate) struct Scrub {
+    report: Arc<Mutex<Report>>,
+    wake: SyncSender<()>,
 }
 
-fn pass(
-    store: &Weak<Store>,
-    services: &Weak<Services>,
-    tell: &mpsc::Sender<Input>,
-) -> Option<ScrubReport> {
-    let pace = &mut |bytes: u64| {
-        sleep(Duration::from_micros(bytes.max(READ_BYTES_MIN) * 1_000_000 / BYTES_PER_SECOND_MAX));
-    };
-    let result = store.upgrade()?.scrub(pace);
-    for release in result.corrupt {
-        tell.blocking_send(Input::Store(StoreEvent::Corrupt { release })).ok()?;
+impl Scrub {
+    pub(super) fn start(
+        data_dir: &Path,
+        store: &Arc<Store>,
+        services: &Arc<Services>,
+        tell: mpsc::Sender<Input>,
+    ) -> io::Result<Self> {
+        let file = data_dir.join(REPORT_FILE);
+        let (report, (wake, woken)) = (Arc::new(Mutex::new(load(&file))), sync_channel(1));
+        // A sleeping thread must not keep the lock of the store.
+        let (store, services) = (Arc::downgrade(store), Arc::downgrade(services));
+        let scrubber = Scrubber { store, services, tell, report: Arc::clone(&report), file };
+        let run = move || {
+            let mut pause = FIRST_PAUSE;
+            while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected)
+                && scrubber.pass().is_some()
+            {
+                pause = PAUSE;
+            }
+        };
+        std::thread::Builder::new().name("scrub".to_owned()).spawn(run)?;
+        Ok(Self { report, wake })
     }
-    let directories = services.upgrade()?.scrub_directories(pace);
-    Some(ScrubReport { store: result.differences, directories })
+
+    /// Begins a pass now, or after the present one.
+    pub(crate) fn begin_pass(&self) {
+        // The queue is full if a pass is asked for already.
+        let _ = self.wake.try_send(());
+    }
+
+    /// Returns one file that still differs for the store, and one for each group's directory. Blocks.
+    pub(crate) fn differing_files(&self) -> Vec<(Option<GroupName>, PathBuf)> {
+        let first = |group: Option<&GroupName>, differences: &Differences| {
+            Some((group.cloned(), differences.first_remaining()?))
+        };
+        let Report { store, directories } = &*lock(&self.report);
+        let stored = store.iter().find_map(|files| first(None, files));
+        let served = directories.iter().filter_map(|(group, files)| first(Some(group), files));
+        stored.into_iter().chain(served).collect()
+    }
+}
+
+struct Scrubber {
+    store: Weak<Store>,
+    services: Weak<Services>,
+    tell: mpsc::Sender<Input>,
+    report: Arc<Mutex<Report>>,
+    file: PathBuf,
+}
+
+impl Scrubber {
+    /// Returns `None` if the node has ended. The directories come first, because users get their files.
+    fn pass(&self) -> Option<()> {
+        let pace = &mut |bytes: u64| {
+            let micros = bytes.max(READ_BYTES_MIN) * 1_000_000 / BYTES_PER_SECOND_MAX;
+            sleep(Duration::from_micros(micros));
+        };
+        let directories = self.services.upgrade()?.scrub_directories(pace);
+        // A directory that cannot be read keeps its earlier differences.
+        self.update(|report| report.directories.extend(directories));
+        let result = self.store.upgrade()?.scrub(pace);
+        for release in result.corrupt {
+            self.tell.blocking_send(Input::Store(StoreEvent::Corrupt { release })).ok()?;
+        }
+        self.update(|report| report.store = result.differences);
+        Some(())
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Report)) {
+        let mut report = lock(&self.report);
+        change(&mut report);
+        report.store.retain(|files| files.first_remaining().is_some());
+        report.directories.retain(|_, files| files.first_remaining().is_some());
+        let text = serde_json::to_string(&*report).map_err(io::Error::from);
+        if let Err(error) = text.and_then(|text| replace_private(&self.file, &text)) {
+            tracing::warn!(%error, "cannot store the result of the scrub");
+        }
+    }
+}
+
+fn load(file: &Path) -> Report {
+    let read = std::fs::read(file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    read.unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!(%error, "cannot read the result of the last scrub");
+        }
+        Report::default()
+    })
+}
+
+fn lock(report: &Mutex<Report>) -> MutexGuard<'_, Report> {
+    report.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -36,10 +36,10 @@ use std::sync::{Arc, OnceLock};
 use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
-use tokio::sync::watch::{Receiver, Sender};
+use tokio::sync::watch::Sender;
 
 use crate::disk::Room;
-use crate::driver::{NodeHandle, ScrubReport};
+use crate::driver::{NodeHandle, Scrub};
 use baton_api::problem::Problem;
 use baton_host::config::Config;
 use events::EventLog;
@@ -58,12 +58,12 @@ pub(crate) struct Board {
     is_survey_wanted: AtomicBool,
     nginx_faults: Sender<BTreeMap<GroupName, String>>,
     room: OnceLock<Room>,
-    scrubbed: OnceLock<Receiver<ScrubReport>>,
+    scrub: OnceLock<Scrub>,
 }
 
 impl Board {
     pub(crate) fn new(config: &Config) -> Arc<Self> {
-        let (is_survey_wanted, nginx_faults, room, scrubbed) = Default::default();
+        let (is_survey_wanted, nginx_faults, room, scrub) = Default::default();
         let survey = Sender::new(Survey::load(&config.data_dir));
         Arc::new(Self {
             notifier: Notifier::new(config),
@@ -71,7 +71,7 @@ impl Board {
             is_survey_wanted,
             nginx_faults,
             room,
-            scrubbed,
+            scrub,
         })
     }
 }
@@ -89,7 +89,7 @@ impl Monitor {
     /// Begins to find problems and events, and to send notifications.
     pub(crate) fn start(node: NodeHandle, board: Arc<Board>, config: &Config) -> Self {
         let events = EventLog::open(&node.data_dir.join(EVENTS_DIRECTORY));
-        board.scrubbed.get_or_init(|| node.scrubbed.clone());
+        board.scrub.get_or_init(|| node.scrub.clone());
         board.room.get_or_init(|| node.room.clone());
         tokio::spawn(nginx_errors::forward(Arc::clone(&board), config.balancer.nginx.clone()));
         let monitor = Self { node, events, notifier: board.notifier.clone(), board };

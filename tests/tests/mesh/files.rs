@@ -138,3 +138,28 @@ fn a_site_that_is_down_holds_up_neither_its_neighbor_nor_its_own_next_release() 
     deploy(&mesh, "blog", "v2", "");
     assert_eq!(shell(&mesh, "cat shop-?/index.html blog-?/index.html"), "v2v2v2v2");
 }
+
+#[test]
+fn status_names_a_file_that_the_scrub_has_found_until_it_is_restored() {
+    let mut mesh = with_sites(1, &["site"]);
+    shell(
+        &mesh,
+        "mkdir site; printf sound >site/index.html; baton new site; sed -i '/^.ready/,$d' site/baton.toml
+        baton group set site --allow-downtime; baton deploy ./site -g site
+        chmod u+w site-0/index.html; printf wrong >site-0/index.html; baton release scrub",
+    );
+    let is_named = |mesh: &Mesh, command: &str| {
+        mesh.cli(0, &[command]).stdout.contains("site-0/index.html differs from its release")
+    };
+    wait("the problem", || is_named(&mesh, "status").then_some(()));
+
+    // The daemon restarts. Unlike `status`, `doctor` always asks anew.
+    mesh.add_config(0, "");
+    mesh.settle();
+    shell(&mesh, "printf worse >site-0/index.html");
+    assert!(is_named(&mesh, "doctor"));
+
+    shell(&mesh, "baton restart -g site");
+    assert_eq!(shell(&mesh, "cat site-0/index.html"), "sound");
+    assert!(!is_named(&mesh, "doctor"));
+}

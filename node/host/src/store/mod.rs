@@ -330,7 +330,7 @@ fn read_header(dir: &Path, release: ReleaseId) -> Result<SignedHeader, StoreErro
     signed.ok_or(StoreError::Rot { path, offset: 0 })
 }
 
-fn read_manifest(dir: &Path, release: ReleaseId) -> Result<Manifest, StoreError> {
+pub(crate) fn read_manifest(dir: &Path, release: ReleaseId) -> Result<Manifest, StoreError> {
     let header = header_of(release, &read_header(dir, release)?)?;
     let path = dir.join(MANIFEST);
     let frame = fs::read(&path).at("read", &path)?;

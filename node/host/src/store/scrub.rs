@@ -10,7 +10,7 @@ use super::layout::{MANIFEST, TREE};
 use super::verify::read_digest;
 use super::{Store, read_manifest};
 use crate::anchor::Anchor;
-use crate::differences::Differences;
+use crate::differences::{Differences, Expected};
 use crate::hash_cache::Scrubbed;
 
 /// Comparison of a file with its manifest. A release has the last value that any of its files has.
@@ -42,18 +42,20 @@ impl Store {
             let (Ok(manifest), Ok(tree)) =
                 (read_manifest(&dir, release), Anchor::open(&dir.join(TREE)))
             else {
-                let mut differences = Differences::below(dir.clone(), dir.clone());
-                differences.add(if dir.join(TREE).is_dir() { MANIFEST } else { TREE }.as_ref());
+                let mut differences = Differences::in_tree(dir);
+                differences.add(MANIFEST.as_ref(), Expected::Manifest(release));
+                differences.add(TREE.as_ref(), Expected::Directory);
                 result.differences.push(differences);
                 continue;
             };
             let (mut worst, mut differences) =
-                (Finding::Intact, Differences::below(dir.join(TREE), dir));
+                (Finding::Intact, Differences::in_tree(dir.join(TREE)));
             let files = manifest.entries().iter().filter(|entry| !entry.kind.chunks().is_empty());
             for entry in files.take_while(|_| self.is_staged(release)) {
                 let finding = self.scrub_file(&tree, entry, &mut by_inode, pace);
                 if finding != Finding::Intact {
-                    differences.add(entry.path.as_ref());
+                    let chunks = entry.kind.chunks().to_vec();
+                    differences.add(entry.path.as_ref(), Expected::Chunks(chunks));
                 }
                 worst = worst.max(finding);
             }

@@ -241,14 +241,16 @@ mod tests {
     }
 
     #[test]
-    fn the_scrub_names_an_edit_until_the_file_is_replaced() {
+    fn the_scrub_names_an_edit_until_the_file_is_restored() {
         let server = Server::new();
         server.edit("two");
         let (result, page) = (server.store.scrub(&mut |_| {}), server.page(server.first));
         assert_eq!(result.corrupt, []);
         assert!(server.is_damaged(server.first));
         server.mount(server.first);
-        assert_eq!(result.differences[0].first_remaining(), Some(&*page));
+        assert_eq!(result.differences[0].first_remaining(), Some(page.clone()));
+        server.edit("six");
+        assert_eq!(result.differences[0].first_remaining(), Some(page.clone()));
         fs::write(&page, "one").unwrap();
         assert_eq!(result.differences[0].first_remaining(), None);
     }

@@ -170,7 +170,7 @@ fn read(path: &Path, found: &Metadata) -> io::Result<Content> {
 }
 
 /// Opens a file. The owner of its directory could put a link or a pipe there at any moment.
-pub(super) fn open_plain(path: &Path) -> io::Result<File> {
+fn open_plain(path: &Path) -> io::Result<File> {
     Ok(open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
 }
 

@@ -21,13 +21,12 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::Board;
-use crate::driver::ScrubReport;
+use crate::driver::Scrub;
 use baton_api::health::{DifferingFile, NodeHealth, ServiceProblem, follower_unit};
 use baton_balancer::HaProxy;
 use baton_files::paths::current_link;
 use baton_host::clock::wall_ms;
 use baton_host::config::Config;
-use baton_host::differences::Differences;
 use baton_host::follower_state;
 use baton_service::fitness::Fitness;
 use baton_service::systemd;
@@ -75,7 +74,7 @@ pub(crate) struct SelfCheck {
     known: NodeHealth,
     config: Arc<Config>,
     setup: setup::Setup,
-    scrubbed: ScrubReport,
+    scrub: Option<Scrub>,
     targets: Vec<Target>,
     /// All groups of the mesh. A node can follow a source for any of them.
     all_groups: Vec<GroupName>,
@@ -149,7 +148,7 @@ impl SelfCheck {
             },
             config: Arc::clone(config),
             setup: setup::Setup::new(node, config),
-            scrubbed: board.scrubbed.get().map(|it| it.borrow().clone()).unwrap_or_default(),
+            scrub: board.scrub.get().cloned(),
             targets: targets.map(|(_, member)| Target::from(member)).collect(),
             all_groups: fleet.groups().keys().cloned().collect(),
             adopted: adopted.map(|(name, _)| name.clone()).collect(),
@@ -187,14 +186,14 @@ impl SelfCheck {
                 .map(|group| (group.clone(), Fitness::variables_of(&config, group)));
             all.filter(|(_, problems)| !problems.is_empty()).collect()
         });
-        let (config, groups, setup, scrubbed) =
-            (Arc::clone(&self.config), self.all_groups.clone(), self.setup, self.scrubbed);
+        let (config, groups, setup, scrub) =
+            (Arc::clone(&self.config), self.all_groups.clone(), self.setup, self.scrub);
         let compared = tokio::task::spawn_blocking(move || {
             (
                 setup.drift(),
                 setup.stopped_sites(),
                 setup.local(&config, &groups),
-                differing_files(&scrubbed),
+                scrub.as_ref().map(differing_files).unwrap_or_default(),
             )
         });
         let (drift, stopped_sites, local_setup, differing_files) =
@@ -237,15 +236,10 @@ fn damaged_releases(node: &Node) -> BTreeMap<String, String> {
     damaged.collect()
 }
 
-/// Returns one file that still differs for the store, and one for each directory. Blocks.
-fn differing_files(report: &ScrubReport) -> Vec<DifferingFile> {
-    let first = |group: Option<&GroupName>, differences: &Differences| {
-        let path = differences.first_remaining()?.display().to_string();
-        Some(DifferingFile { path, group: group.cloned() })
-    };
-    let stored = report.store.iter().find_map(|files| first(None, files));
-    let served = report.directories.iter().filter_map(|(group, files)| first(Some(group), files));
-    stored.into_iter().chain(served).collect()
+/// Blocks.
+fn differing_files(scrub: &Scrub) -> Vec<DifferingFile> {
+    let all = scrub.differing_files().into_iter();
+    all.map(|(group, path)| DifferingFile { path: path.display().to_string(), group }).collect()
 }
 
 fn has_stopped_follower(group: &GroupName) -> bool {

@@ -24,6 +24,8 @@ pub(crate) async fn fetch(State(node): Node, Body(body): Body<FetchRequest>) -> 
 
 pub(crate) async fn scrub(State(node): Node) -> Reply<Vec<Transfer>> {
     node.feed(Input::Scrub).await;
+    // Only that pass reads the copies in the groups' directories.
+    node.scrub.begin_pass();
     look(&node, |this, _| view::transfers(this)).await
 }
 

@@ -450,7 +450,7 @@ fn a_switch_reads_no_unchanged_file_and_replaces_one_that_the_scrub_has_found_co
     (2..=7).for_each(|number| server.show(number, Linking::Whole));
     assert_eq!(server.read("shop/logo").unwrap(), "rot!", "the file was read");
     let differences = server.directory.scrub(&mut |_| {}).unwrap();
-    assert_eq!(differences.first_remaining(), Some(&*logo));
+    assert_eq!(differences.first_remaining(), Some(logo.clone()));
     server.show(8, Linking::Whole);
     assert_eq!(differences.first_remaining(), None);
     assert_eq!(server.read("shop/logo").unwrap(), "logo");
@@ -466,5 +466,5 @@ fn a_switch_reads_no_unchanged_file_and_replaces_one_that_the_scrub_has_found_co
     let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     fs::set_permissions(&server.directory.path, open).unwrap();
     fs::remove_file(&logo).unwrap();
-    assert_eq!(server.directory.scrub(&mut |_| {}).unwrap().first_remaining(), Some(&*logo));
+    assert_eq!(server.directory.scrub(&mut |_| {}).unwrap().first_remaining(), Some(logo.clone()));
 }
