@@ -1,6 +1,7 @@
 //! Process that stops a build and deletes its files when the command that has started it ends, in whatever way. A build may have
 //! written its secrets into these files.
 
+use std::fmt::Display;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -20,7 +21,7 @@ const SCRIPT: &str = r#"trap '' HUP INT TERM PIPE; read -r ended; systemctl stop
 exec >/dev/null 2>&1; read -r never; rm -rf -- "$1""#;
 
 /// Returns the unit of a group's builds. No group has an @ in its name, so no service has this unit.
-pub(super) fn unit_of(group: &GroupName) -> String {
+pub(super) fn unit_of(group: &impl Display) -> String {
     format!("baton-build@{group}.service")
 }
 

@@ -113,7 +113,7 @@ pub(super) async fn run(
     // The output reaches the logs of CI systems, and GitHub.
     let secrets = Secrets::default();
     secrets.learn(job.variables_file());
-    let mut command = systemd_run(job, settings, words);
+    let mut command = systemd_run(job, &unit_of(group), settings, words);
     let started = Instant::now();
     let running = command.spawn();
     let mut running = running.map_err(|error| Failed::error(format!("systemd-run: {error}")))?;
@@ -154,8 +154,8 @@ pub(super) async fn run(
     }
 }
 
-/// Returns the command that runs the `words` in the unit of a build after its end. No guard is needed: the time limit or the
-/// next build stops that unit.
+/// Returns the command that runs the `words` after the end of a build, with its limits. No guard is needed: the time limit
+/// stops the unit.
 pub(super) fn question(
     job: &Job<'_>,
     mut settings: Vec<String>,
@@ -163,7 +163,9 @@ pub(super) fn question(
 ) -> tokio::process::Command {
     let shell = ["/bin/sh", "-c", r#"exec 2>&1; "$@"; exit 0"#, "sh"].map(str::to_owned);
     settings.push("CollectMode=inactive-or-failed".to_owned());
-    systemd_run(job, &settings, &[&shell, words].concat())
+    // The next build of the group may begin meanwhile, and stops the unit of the builds. No group has a colon in its name.
+    let unit = unit_of(&format_args!("{}:{}", job.group, std::process::id()));
+    systemd_run(job, &unit, &settings, &[&shell, words].concat())
 }
 
 /// Runs a [`question`], and returns the beginning of all that it prints, however it ends.
@@ -178,9 +180,14 @@ pub(super) async fn output(question: &mut tokio::process::Command) -> Result<Str
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn systemd_run(job: &Job<'_>, settings: &[String], words: &[String]) -> tokio::process::Command {
+fn systemd_run(
+    job: &Job<'_>,
+    unit: &str,
+    settings: &[String],
+    words: &[String],
+) -> tokio::process::Command {
     let mut command = tokio::process::Command::new("systemd-run");
-    command.args(["--quiet", "--wait", "--pipe", &format!("--unit={}", unit_of(job.group))]);
+    command.args(["--quiet", "--wait", "--pipe", &format!("--unit={unit}")]);
     // By default, the journal would get all words.
     command.arg(format!("--description=baton builds {} for {}", job.version, job.group));
     let time = format!("RuntimeMaxSec={}ms", job.timeout.as_millis());
