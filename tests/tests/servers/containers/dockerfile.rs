@@ -164,8 +164,6 @@ CMD ["sh", "-c", "trap exit TERM; httpd -f -p 8080 & wait"]
     let new = packages("two", "-g web --version v2 --clean-build", 0, 8000);
     assert_ne!(new, old);
     packages("broken", "-g web --version v3 --clean-build", 2, 8000);
-    // With the very same sources, baton would take the files of v1 without a build.
-    typed(&lab, "touch notes", 0);
     assert_eq!(packages("one", "-g web --version v4", 0, 8000), new);
     assert!(![old, new].contains(&packages("three", "-g staging --version v5", 0, 8001)));
 }
