@@ -6,8 +6,8 @@ use baton_tests::guide::{command, exact_steps};
 use baton_tests::mesh::{Mesh, wait};
 use baton_tests::programs::{Ended, baton, run, run_with_input};
 
-const GUIDE: &str = include_str!("../../../docs/reference/releases.md");
-const KEYS: &str = include_str!("../../../docs/reference/keys.md");
+const GUIDE: &str = include_str!("../../steps/releases.txt");
+const KEYS: &str = include_str!("../../steps/keys.txt");
 
 /// Signs a version of the service `web`, as a machine does that is in no mesh. Returns the release file with the result.
 fn sign(mesh: &Mesh, version: &str, key: &str) -> (String, Ended) {

@@ -3,8 +3,8 @@
 use baton_tests::guide::exact_steps;
 use baton_tests::mesh::Mesh;
 
-const GATES: &str = include_str!("../../../docs/reference/gates.md");
-const OPERATION: &str = include_str!("../../../docs/reference/operation.md");
+const GATES: &str = include_str!("../../steps/gates.txt");
+const OPERATION: &str = include_str!("../../steps/operation.txt");
 
 /// Two windows that cover the whole week.
 const ALWAYS: &str = "Fri 15:00..Mon 08:00,Mon 08:00..Fri 15:00";

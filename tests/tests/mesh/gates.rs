@@ -11,7 +11,7 @@ use baton_tests::programs::Ended;
 use baton_tests::prometheus::{self, Prometheus};
 use baton_tests::trial::Trial;
 
-const GUIDE: &str = include_str!("../../../docs/reference/gates.md");
+const GUIDE: &str = include_str!("../../steps/gates.txt");
 
 /// Requests of the load, at most.
 const REQUESTS_MAX: u32 = 20_000;

@@ -7,7 +7,7 @@ use baton_tests::guide::exact_steps;
 use baton_tests::mesh::Mesh;
 use baton_tests::programs::run;
 
-const GUIDE: &str = include_str!("../../../docs/reference/releases.md");
+const GUIDE: &str = include_str!("../../steps/releases.txt");
 
 fn git(repository: &Path, arguments: &[&str]) -> String {
     let mut git = Command::new("git");

@@ -208,7 +208,7 @@ fn a_service_survives_its_daemon_and_is_drained_before_the_machine_shuts_down() 
     assert_eq!(pid(port), None);
 }
 
-const DISTRIBUTION: &str = include_str!("../../../docs/reference/distribution.md");
+const DISTRIBUTION: &str = include_str!("../../steps/distribution.txt");
 
 /// Returns the path of the file `notes` of a node's copy of v1, the only release that has one.
 fn notes(mesh: &Mesh, at: usize) -> PathBuf {

@@ -9,7 +9,7 @@ use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
 use baton_tests::package::debian_package;
 
-const GUIDE: &str = include_str!("../../../docs/reference/adopt.md");
+const GUIDE: &str = include_str!("../../steps/adopt.txt");
 
 /// Third-party runtime of a service, and the service itself. It answers with its version and what its unit gives it, and
 /// keeps each order.

@@ -6,7 +6,7 @@ use baton_tests::guide::exact_steps;
 use baton_tests::lab::Lab;
 use baton_tests::mesh::wait;
 
-const SETUP: &str = include_str!("../../../docs/reference/setup.md");
+const SETUP: &str = include_str!("../../steps/setup.txt");
 
 #[test]
 fn each_server_takes_one_command_and_a_closed_port_is_named() {

@@ -7,8 +7,8 @@ use baton_tests::guide::{Step, first_steps, steps};
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
 
-const SETUP: &str = include_str!("../../../docs/reference/setup.md");
-const CANARY_GUIDE: &str = include_str!("../../../docs/reference/canary.md");
+const SETUP: &str = include_str!("../../steps/setup.txt");
+const CANARY_GUIDE: &str = include_str!("../../steps/canary.txt");
 
 /// Most commands that the setup may take.
 const COMMANDS_MAX: usize = 12;

@@ -7,9 +7,9 @@ use baton_tests::guide::exact_steps;
 use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
 
-const BALANCERS: &str = include_str!("../../../docs/reference/balancers.md");
-const OPERATION: &str = include_str!("../../../docs/reference/operation.md");
-const SETTINGS_GUIDE: &str = include_str!("../../../docs/reference/settings.md");
+const BALANCERS: &str = include_str!("../../steps/balancers.txt");
+const OPERATION: &str = include_str!("../../steps/operation.txt");
+const SETTINGS_GUIDE: &str = include_str!("../../steps/settings.txt");
 
 /// Web service that answers with its user, the last letter of each secret, and whether it can see the daemon's files.
 const SHOP: &str = r#"

@@ -40,4 +40,4 @@ mod strategy_guides;
 mod systems;
 mod workers;
 
-const TROUBLESHOOTING: &str = include_str!("../../../docs/reference/troubleshooting.md");
+const TROUBLESHOOTING: &str = include_str!("../../steps/troubleshooting.txt");

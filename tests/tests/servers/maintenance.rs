@@ -8,8 +8,8 @@ use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
 use baton_tests::prometheus;
 
-const GUIDE: &str = include_str!("../../../docs/reference/maintenance.md");
-const GATES: &str = include_str!("../../../docs/reference/gates.md");
+const GUIDE: &str = include_str!("../../steps/maintenance.txt");
+const GATES: &str = include_str!("../../steps/gates.txt");
 
 const SHOP: &str = r#"
 def application(environ, start_response):

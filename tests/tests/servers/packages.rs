@@ -4,7 +4,7 @@ use baton_tests::guide::command;
 use baton_tests::lab::{Lab, Server, System};
 use baton_tests::programs::{baton, run};
 
-const GUIDE: &str = include_str!("../../../docs/reference/install.md");
+const GUIDE: &str = include_str!("../../steps/install.txt");
 
 /// Release whose service answers with its argument, in which systemd must not see a variable.
 const RELEASE: &str = r#"

@@ -5,9 +5,9 @@ use baton_tests::guide::{Step, first_steps, steps};
 use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
 
-const SIDE_BY_SIDE: &str = include_str!("../../../docs/reference/side-by-side.md");
-const ROLLING: &str = include_str!("../../../docs/reference/rolling.md");
-const BLUE_GREEN: &str = include_str!("../../../docs/reference/blue-green.md");
+const SIDE_BY_SIDE: &str = include_str!("../../steps/side-by-side.txt");
+const ROLLING: &str = include_str!("../../steps/rolling.txt");
+const BLUE_GREEN: &str = include_str!("../../steps/blue-green.txt");
 
 /// Web service that answers with its version, or with a static file.
 const SHOP: &str = r#"

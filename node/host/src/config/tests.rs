@@ -68,7 +68,7 @@ fn nothing_at_all_gives_the_defaults() {
 
 #[test]
 fn the_gates_of_the_guide_are_valid_and_wrong_ones_are_explained() {
-    let guide = include_str!("../../../../docs/reference/gates.md");
+    let guide = include_str!("../../../../tests/steps/gates.txt");
     let blocks = guide.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let gates: Vec<_> = blocks.flat_map(|text| load(text).unwrap().gates.into_keys()).collect();
     assert_eq!(gates.len(), 3, "{gates:?}");

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::script;
 
-const API: &str = include_str!("../../../../docs/reference/api.md");
+const API: &str = include_str!("../../../steps/api.txt");
 
 #[test]
 fn answers_match_their_description_and_a_client_misses_no_event_while_its_daemon_is_dead() {

@@ -11,7 +11,7 @@ use baton_tests::receiver::{Receiver, Refusal};
 use baton_tests::skip::skip;
 use baton_tests::tls_front::make_certificate;
 
-const NOTIFICATIONS: &str = include_str!("../../../../docs/reference/notifications.md");
+const NOTIFICATIONS: &str = include_str!("../../../steps/notifications.txt");
 
 /// Mail server that requires TLS and a password. As `relay`, it requires only TLS. As `broken`, it offers TLS without a certificate. It
 /// writes the subject and the text of each e-mail as one line.

@@ -4,7 +4,7 @@ use baton_tests::guide::command;
 use baton_tests::mesh::{Mesh, wait};
 use baton_tests::programs::{installed, run};
 
-const MONITORING: &str = include_str!("../../../../docs/reference/monitoring.md");
+const MONITORING: &str = include_str!("../../../steps/monitoring.txt");
 
 /// Terminal of tmux, with a server of its own.
 struct Terminal<'a>(&'a Mesh);

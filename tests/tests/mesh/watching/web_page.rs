@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 
 use super::script;
 
-const MONITORING: &str = include_str!("../../../../docs/reference/monitoring.md");
+const MONITORING: &str = include_str!("../../../steps/monitoring.txt");
 
 #[test]
 fn an_operator_watches_three_servers_and_gives_each_order() {

@@ -5,7 +5,7 @@ use baton_tests::guide::command;
 
 use super::{deploy, mesh_of};
 
-const GUIDE: &str = include_str!("../../../../docs/reference/drains.md");
+const GUIDE: &str = include_str!("../../../steps/drains.txt");
 
 const RELEASE: &str = r#"
 service = "chat"

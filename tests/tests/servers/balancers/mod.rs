@@ -8,7 +8,7 @@ mod sites;
 use baton_tests::guide::all_steps;
 use baton_tests::lab::Lab;
 
-const PAGE: &str = include_str!("../../../../docs/reference/nginx.md");
+const PAGE: &str = include_str!("../../../steps/nginx.txt");
 
 /// Sets nginx up on `lb1`, as the page says.
 fn start_nginx(lab: &Lab) {

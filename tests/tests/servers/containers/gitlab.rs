@@ -10,7 +10,7 @@ use super::assert_version;
 const README: &str = include_str!("../../../../integrations/gitlab/README.md");
 const TEMPLATE: &str =
     include_str!("../../../../integrations/gitlab/templates/deploy/template.yml");
-const RELEASES: &str = include_str!("../../../../docs/reference/releases.md");
+const RELEASES: &str = include_str!("../../../steps/releases.txt");
 
 /// Inputs that the team gives to the component. The runner has baton on its PATH.
 const INPUTS: [(&str, &str); 2] = [("group", "web"), ("directory", "build")];

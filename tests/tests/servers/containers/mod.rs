@@ -9,8 +9,8 @@ mod workers;
 
 use baton_tests::lab::{Lab, Server};
 
-const CONTAINERS: &str = include_str!("../../../../docs/reference/containers.md");
-const WORKERS: &str = include_str!("../../../../docs/reference/workers.md");
+const CONTAINERS: &str = include_str!("../../../steps/containers.txt");
+const WORKERS: &str = include_str!("../../../steps/workers.txt");
 
 /// Forms a mesh whose web servers have this configuration.
 fn start(names: &[&str], config: &str) -> Option<Lab> {

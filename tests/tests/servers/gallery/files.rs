@@ -22,7 +22,7 @@ fn a_static_site_fails_no_request() {
         }
     };
     Application {
-        guide: include_str!("../../../../docs/reference/applications/static-site.md"),
+        guide: include_str!("../../../steps/applications/static-site.txt"),
         port: 80,
         edit,
         page: "/",

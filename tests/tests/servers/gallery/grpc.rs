@@ -4,7 +4,7 @@ use baton_tests::guide::{exact_steps, steps};
 
 use super::{BAD, start};
 
-const GUIDE: &str = include_str!("../../../../docs/reference/applications/grpc.md");
+const GUIDE: &str = include_str!("../../../steps/applications/grpc.txt");
 
 const PACKAGES: &str = "grpcio==1.68.1\ngrpcio-health-checking==1.68.1\nprotobuf==5.29.2\n";
 

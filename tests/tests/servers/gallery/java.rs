@@ -23,7 +23,7 @@ fn a_war_in_tomcat_fails_no_request() {
     }
     web_servers(&lab).iter().for_each(|server| server.wait_for("curl -sf localhost:8080/shop/"));
     Application {
-        guide: include_str!("../../../../docs/reference/applications/tomcat.md"),
+        guide: include_str!("../../../steps/applications/tomcat.txt"),
         port: 8080,
         edit: build_war,
         page: "/shop/",
@@ -87,7 +87,7 @@ fn a_jar_fails_no_request() {
         server.output("jar cfe shop/app.jar Shop -C classes .");
     };
     Application {
-        guide: include_str!("../../../../docs/reference/applications/jar.md"),
+        guide: include_str!("../../../steps/applications/jar.txt"),
         port: 8000,
         edit,
         page: "/",

@@ -4,7 +4,7 @@ use baton_tests::guide::{exact_steps, steps};
 
 use super::{start, web_servers};
 
-const GUIDE: &str = include_str!("../../../../docs/reference/applications/next.md");
+const GUIDE: &str = include_str!("../../../steps/applications/next.txt");
 
 /// Builds two versions on this machine, because the servers of a lab reach no index of packages. The page is rendered again each second.
 const BUILD: &str = r#"mkdir -p pages ../built && export NEXT_TELEMETRY_DISABLED=1

@@ -6,7 +6,7 @@ use baton_tests::lab::{Lab, Server};
 
 use super::{Application, BAD, start, web_servers};
 
-const GUIDE: &str = include_str!("../../../../docs/reference/applications/php.md");
+const GUIDE: &str = include_str!("../../../steps/applications/php.txt");
 
 /// Starts the servers, with nginx on `web1` and Apache on `web2`. PHP-FPM gets the page's name on each release of Debian.
 fn start_web_servers() -> Option<Lab> {

@@ -67,7 +67,7 @@ fn django_with_celery_fails_no_request() {
         server.put_file("/root/shop/static/version.txt", format!("shop {version}"));
     };
     Application {
-        guide: include_str!("../../../../docs/reference/applications/django.md"),
+        guide: include_str!("../../../steps/applications/django.txt"),
         port: 80,
         edit,
         page: "/",
@@ -125,7 +125,7 @@ fn express_with_websockets_fails_no_request() {
     web1.put_file("/root/listeners.js", LISTENERS);
     web1.output("systemd-run --property=RuntimeMaxSec=600 node /root/listeners.js");
     Application {
-        guide: include_str!("../../../../docs/reference/applications/node.md"),
+        guide: include_str!("../../../steps/applications/node.txt"),
         port: 8000,
         edit: edit_version,
         page: "/",
@@ -154,7 +154,7 @@ fn sinatra_with_puma_fails_no_request() {
     let Some(lab) = start() else { return };
     lab["web1"].put_file("/root/shop/config.ru", SINATRA);
     Application {
-        guide: include_str!("../../../../docs/reference/applications/ruby.md"),
+        guide: include_str!("../../../steps/applications/ruby.txt"),
         port: 8000,
         edit: edit_version,
         page: "/",

@@ -11,8 +11,8 @@ mod second_tries;
 
 use baton_tests::lab::{Lab, Server, System};
 
-const GROUPS: &str = include_str!("../../../../docs/reference/groups.md");
-const ENV: &str = include_str!("../../../../docs/reference/env.md");
+const GROUPS: &str = include_str!("../../../steps/groups.txt");
+const ENV: &str = include_str!("../../../steps/env.txt");
 
 const RELEASE: &str = r#"
 service = "shop"

@@ -5,7 +5,7 @@ use baton_tests::lab::{Lab, Server};
 
 use super::{RELEASE, assert_version, baton, build, deploy, start, webs};
 
-const GUIDE: &str = include_str!("../../../../docs/reference/staging.md");
+const GUIDE: &str = include_str!("../../../steps/staging.txt");
 
 const WORKER: &str = "[[worker]]\nname = 'mail'\ncommand = ['sleep', '9999']\n";
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{NOTES, assert_version, baton, deploy, json, start, webs};
 
-const GUIDE: &str = include_str!("../../../../docs/reference/jobs.md");
+const GUIDE: &str = include_str!("../../../steps/jobs.txt");
 
 /// Returns the table of a job that runs a shell script each minute.
 fn job(name: &str, script: &str) -> String {

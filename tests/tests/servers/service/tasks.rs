@@ -5,7 +5,7 @@ use baton_tests::lab::Lab;
 
 use super::{NOTES, address, assert_version, baton, deploy, start, webs};
 
-const GUIDE: &str = include_str!("../../../../docs/reference/tasks.md");
+const GUIDE: &str = include_str!("../../../steps/tasks.txt");
 
 /// Returns the table of a task that runs a shell script.
 fn task(name: &str, when: &str, script: &str) -> String {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use baton_tests::client::{Client, Served};
 use baton_tests::lab::{Lab, Server};
 
-pub const SCALING: &str = include_str!("../../../../docs/reference/scaling.md");
+pub const SCALING: &str = include_str!("../../../steps/scaling.txt");
 
 pub const EIGHT: [&str; 9] =
     ["web1", "web2", "web3", "web4", "web5", "web6", "web7", "web8", "lb1"];

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{RELEASE, json, put_shop};
 
-const BACKUP: &str = include_str!("../../../../docs/reference/backup.md");
+const BACKUP: &str = include_str!("../../../steps/backup.txt");
 
 /// Returns servers on which nothing but the package of `web1` and the configuration is installed.
 fn servers() -> Option<Lab> {

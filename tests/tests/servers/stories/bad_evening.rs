@@ -13,8 +13,8 @@ use baton_tests::prometheus::{self, Prometheus};
 use baton_tests::receiver::Receiver;
 use serde_json::Value;
 
-const MONITORING: &str = include_str!("../../../../docs/reference/monitoring.md");
-const LOST_SERVERS: &str = include_str!("../../../../docs/reference/lost-servers.md");
+const MONITORING: &str = include_str!("../../../steps/monitoring.txt");
+const LOST_SERVERS: &str = include_str!("../../../steps/lost-servers.txt");
 const ALERTS: &str = include_str!("../../../../integrations/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../../integrations/grafana/dashboard.json");
 

@@ -18,9 +18,9 @@ use baton_tests::lab::{Lab, Server};
 use baton_tests::package::debian_package;
 use baton_tests::programs::run;
 
-const OPERATION: &str = include_str!("../../../../docs/reference/operation.md");
-const UPGRADES: &str = include_str!("../../../../docs/reference/upgrades.md");
-const RELEASES: &str = include_str!("../../../../docs/reference/releases.md");
+const OPERATION: &str = include_str!("../../../steps/operation.txt");
+const UPGRADES: &str = include_str!("../../../steps/upgrades.txt");
+const RELEASES: &str = include_str!("../../../steps/releases.txt");
 
 const SHOP: &str = "const version = require('fs').readFileSync('VERSION');
 require('http').createServer((_, response) => response.end(version)).listen(process.argv[2]);";
