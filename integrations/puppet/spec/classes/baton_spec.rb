@@ -9,7 +9,7 @@ describe 'baton' do
 
   context 'with the parameters of the guide' do
     let(:params) do
-      guide = File.read(File.expand_path('../../../../docs/reference/puppet.md', __dir__), encoding: 'UTF-8')
+      guide = File.read(File.expand_path('../../README.md', __dir__), encoding: 'UTF-8')
       data = YAML.safe_load(guide[/```yaml\n(.*?)```/m, 1]).transform_keys { |key| key.delete_prefix('baton::') }
       data.merge('token' => sensitive('btn1.secret'))
     end
