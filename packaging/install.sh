@@ -60,7 +60,7 @@ main() {
   directory=${BATON_INSTALL_DIR:-$HOME/.local/bin}
   mkdir -p "$directory"
   install -m 755 "$work/baton" "$directory/.baton.new"
-  version=$("$directory/.baton.new" --version) || { rm "$directory/.baton.new"; fail "the program does not run here"; }
+  version=$("$directory/.baton.new" --version) || { rm "$directory/.baton.new"; fail "the binary does not run here"; }
   mv "$directory/.baton.new" "$directory/baton"
   echo "$version is installed as $directory/baton"
   case :$PATH: in

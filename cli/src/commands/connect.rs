@@ -13,7 +13,7 @@ use crate::terminal::output::{done, tell_line};
 /// Let the commands in this directory, and below it, work on the mesh of these servers.
 ///
 /// They then run over ssh, with your own keys and sudo, on the first of the servers that answers. `baton init` on a laptop does the same.
-/// Without a server, shows the present ones.
+/// Without a server, shows the current ones.
 ///
 /// Example:  baton connect dev@web1,dev@web2
 #[derive(Debug, clap::Args)]

@@ -25,7 +25,7 @@ use crate::views::rollout::follow;
 
 /// Roll out a project, a directory, an image, a release file or a seeded version, and wait for the end.
 ///
-/// Without arguments, deploys the project in the present directory, after the [build] of its baton.toml if it has one. Only new parts are
+/// Without arguments, deploys the project in the current directory, after the [build] of its baton.toml if it has one. Only new parts are
 /// uploaded, and the build runs on a server. Ctrl-C ends a build. After a lost connection it goes on, and the same command finds it.
 ///
 /// On a CI runner without ssh, name a server with --remote. The variable BATON_KEY then holds a key that
@@ -50,7 +50,7 @@ use crate::views::rollout::follow;
 /// A project can name a command or a Dockerfile that builds the release first: see [build] in `baton config example baton.toml`.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Directory, release file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH [default: the project in the present directory].
+    /// Directory, release file, version that was seeded before, or repository: github:OWNER/REPOSITORY@TAG, or git+URL#BRANCH [default: the project in the current directory].
     what: Option<String>,
     #[command(flatten)]
     group: GroupOption,

@@ -105,7 +105,7 @@ pub struct NewValues {
     /// Give these variables to builds, too. With `--build=only`, the service does not get them, and `--build=false` takes them from builds.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_reach)]
     build: Option<Reach>,
-    /// Only name the values that differ. A server that cannot read the present ones names all.
+    /// Only name the values that differ. A server that cannot read the current ones names all.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]

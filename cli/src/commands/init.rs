@@ -22,7 +22,7 @@ use crate::terminal::output::{Format, is_confirmed, print_line};
 /// Installs baton on the servers of --with and --witness over ssh, with your own keys, and lets them into the mesh. After a failure, the
 /// same command continues where it stopped.
 ///
-/// Without root, this machine stays outside, and the first server founds the mesh. Later commands in the present directory then work on
+/// Without root, this machine stays outside, and the first server founds the mesh. Later commands in the current directory then work on
 /// that mesh, and a further `baton init` there adds servers to it:
 ///
 ///   baton init acme --with dev@web1,dev@web2 --witness dev@lb1

@@ -16,9 +16,9 @@ use crate::options::shared::Shared;
 use crate::package::{self, Contents, Format, INSTALLED, Program, System};
 use crate::terminal::output::{done, print_line, tell_line};
 
-/// Install this program on this server, with the units of its daemon.
+/// Install this binary on this server, with the units of its daemon.
 ///
-/// For a baton from the archive or from cargo. The program makes a .deb or an .rpm of itself, and hands that to apt or rpm. On other
+/// For a baton from the archive or from cargo. The binary makes a .deb or an .rpm of itself, and hands that to apt or rpm. On other
 /// systems, it writes the files itself. baton init and baton join do this when they find no unit.
 ///
 /// It fails if the daemon does not start. This takes no permit. To replace baton in a mesh, use baton upgrade.
@@ -30,7 +30,7 @@ pub struct Arguments {}
 pub async fn run(shared: &Shared, command: clap::Command) -> Outcome {
     if !rustix::process::geteuid().is_root() {
         return Err(Failed::refused(
-            "only root can install baton on a server: repeat this with sudo. A laptop needs only the program, anywhere in its PATH",
+            "only root can install baton on a server: repeat this with sudo. A laptop needs only the binary, anywhere in its PATH",
         ));
     }
     let system = System::here()?;
@@ -55,7 +55,7 @@ pub async fn run(shared: &Shared, command: clap::Command) -> Outcome {
 pub struct PackageArguments {
     /// Directory for the files.
     directory: PathBuf,
-    /// Program of this version to pack, for any processor [default: this one].
+    /// Binary of this version to pack, for any CPU [default: this one].
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Formats to write.

@@ -141,7 +141,7 @@ fn read(path: &Path) -> Result<BTreeMap<PathBuf, Project>, Failed> {
 
 pub fn present_directory() -> Result<PathBuf, Failed> {
     std::env::current_dir()
-        .map_err(|error| Failed::error(format!("the present directory: {error}")))
+        .map_err(|error| Failed::error(format!("the current directory: {error}")))
 }
 
 /// Returns the servers of `mesh` for the present directory, or for the nearest one above it that has any.

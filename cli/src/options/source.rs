@@ -40,7 +40,7 @@ impl From<AssetArguments> for AssetChoice {
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ImageArguments {
     /// Image to release: its name in Docker or podman on this machine, a file of `docker save`, or an OCI layout. Only
-    /// baton.toml is then taken from the directory, by default the present one.
+    /// baton.toml is then taken from the directory, by default the current one.
     #[arg(long)]
     image: Option<String>,
     /// Engine that has the image, if both have one of this name: docker or podman.

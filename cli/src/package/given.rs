@@ -48,7 +48,7 @@ impl Package {
     /// Returns the running program.
     pub fn running() -> Result<Self, Failed> {
         let package = Program::running().and_then(|it| Self::of_program(it, VERSION));
-        package.map_err(|error| Failed::error(format!("this program cannot be copied: {error}")))
+        package.map_err(|error| Failed::error(format!("this binary cannot be copied: {error}")))
     }
 
     /// Reads a `.deb`, an `.rpm`, a `.tar.gz` or a program, whatever its name is.
@@ -78,7 +78,7 @@ impl Package {
                 Self::of_program(Program::read(path)?, &version_of(path)?)
             }
             _ => Err(io::Error::other(
-                "this is neither a .deb, an .rpm, a .tar.gz nor the program baton",
+                "this is neither a .deb, an .rpm, a .tar.gz nor the binary of baton",
             )),
         }
     }
@@ -148,7 +148,7 @@ impl Package {
         let Needs { processor, glibc } = self.needs;
         match (self.kind, system.manager) {
             _ if processor != system.processor => Some(format!(
-                "the server's processor is {}, and this baton is for {processor}",
+                "the server's CPU is {}, and this baton is for {processor}",
                 system.processor
             )),
             (Kind::Deb, Manager::Rpm | Manager::None) => {
@@ -191,7 +191,7 @@ fn version_of(program: &Path) -> io::Result<String> {
     let text = text_of(Command::new(std::path::absolute(program)?).arg("--version"));
     let text = text.map_err(|why| io::Error::other(format!("{why}\nName its .tar.gz instead")))?;
     let version = text.trim().strip_prefix("baton ").map(str::to_owned);
-    version.ok_or_else(|| io::Error::other("this program is not baton"))
+    version.ok_or_else(|| io::Error::other("this binary is not baton"))
 }
 
 /// Packages of one version, for different systems and processors.

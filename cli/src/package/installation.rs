@@ -51,6 +51,6 @@ pub fn install_if_missing(shared: &Shared) -> Result<(), Failed> {
     // Only the parser of the command line can make the manual pages.
     let output = Command::new(RUNNING).arg("install").stdin(Stdio::null()).output();
     check_installed(&Ended::of(&output.map_err(Failed::error)?)).map_err(Failed::error)?;
-    shared.tell(|| format!("installed this program as {INSTALLED}, with a unit for its daemon"));
+    shared.tell(|| format!("installed this binary as {INSTALLED}, with a unit for its daemon"));
     Ok(())
 }

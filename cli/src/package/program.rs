@@ -99,7 +99,7 @@ fn needs(bytes: &[u8]) -> Result<Needs, String> {
     let processor = match file.ehdr.e_machine {
         EM_X86_64 => Processor::X86_64,
         EM_AARCH64 => Processor::Arm64,
-        other => return Err(format!("this program is for an unknown processor, number {other}")),
+        other => return Err(format!("this binary is for an unknown CPU, number {other}")),
     };
     let mut glibc = None;
     if let Some(versions) = file.symbol_version_table().map_err(broken)?

@@ -47,7 +47,7 @@ fn find(name: &str) -> Result<Package, String> {
         (Some(path), _) => Package::read(&path).map_err(|it| it.message)?,
         (None, Some(address)) => download(address.trim().trim_end_matches('/'), name)?,
         (None, None) => {
-            return Err("no baton for this server lies beside this program, and BATON_RELEASES names no address to download it from".to_owned());
+            return Err("no baton for this server lies beside this binary, and BATON_RELEASES names no address to download it from".to_owned());
         }
     };
     match package.version == VERSION {

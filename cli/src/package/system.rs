@@ -61,7 +61,7 @@ impl System {
             None => {
                 let by_hand = baton_host::daemon::BY_HAND;
                 return Err(format!(
-                    "this system has no systemd. Copy the program to it, and run {by_hand}"
+                    "this system has no systemd. Copy the binary to it, and run {by_hand}"
                 ));
             }
         };

@@ -144,7 +144,7 @@ pub fn cause(mut error: &dyn Error) -> String {
     match error.to_string() {
         text if text.contains("UnknownIssuer") => {
             format!(
-                "{text}. Install ca-certificates; add a private authority with update-ca-certificates"
+                "{text}. Install ca-certificates; add a private certificate authority with update-ca-certificates"
             )
         }
         text if text.contains("CaUsedAsEndEntity") => {

@@ -163,7 +163,7 @@ impl Fitness {
             && !self.processors.contains(image)
         {
             return Some(format!(
-                "the image is for {image}, and the processor is {own}. Build it with --platform linux/{own}"
+                "the image is for {image}, and the CPU is {own}. Build it with --platform linux/{own}"
             ));
         }
         if needs.uses.as_ref().is_some_and(|it| !it.is_files)

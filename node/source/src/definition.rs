@@ -82,7 +82,7 @@ pub(crate) fn lacking_from_project(directory: &Path) -> Option<PathBuf> {
 /// The directory has no `baton.toml`, and may be anything, such as a home directory.
 pub fn present_project_builds() -> Result<bool, Failed> {
     let text = read_service_file(Path::new(".")).map_err(Failed::refused)?.ok_or_else(|| {
-        Failed::refused("the present directory has no baton.toml. To write one for the project in it: baton new. Or name a directory or a version: baton deploy --help")
+        Failed::refused("the current directory has no baton.toml. To write one for the project in it: baton new. Or name a directory or a version: baton deploy --help")
     })?;
     Ok(service::parse(&text)
         .map_err(|error| Failed::refused(format!("{SERVICE_FILE}: {error}")))?

@@ -10,7 +10,7 @@ use baton_tests::ports::free_port;
 use baton_tests::programs::installed;
 use rustix::process::{Pid, Signal, kill_process};
 
-const GUIDE: &str = include_str!("../../steps/balancers.txt");
+const GUIDE: &str = include_str!("../../../docs/reference/balancers.md");
 
 /// Returns the code block of the guide that has this comment, with each text replaced.
 fn block(comment: &str, replacements: &[(&str, &str)]) -> String {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use baton_tests::guide::OUTPUT;
+use baton_tests::guide::{OUTPUT, Step, all_steps};
 
 use crate::files;
 use crate::subjects::{subjects, text};
@@ -28,10 +28,11 @@ fn commands() -> Vec<Shown> {
     let (owners, mut found) = (text("tests/guide-owners"), Vec::new());
     let rules =
         owners.lines().filter(|it| !it.starts_with('#')).filter_map(|it| it.split_once(' '));
-    for (path, page) in files(".md") {
+    for (path, page) in files(".md").into_iter().chain(files(".txt")) {
         let Some(name) = path
             .strip_prefix("docs/")
             .filter(|it| it.starts_with("guide/") || it.starts_with("reference/"))
+            .or(path.strip_prefix("tests/").filter(|name| name.starts_with("steps/")))
             .or((path == "README.md").then_some(&path))
         else {
             continue;
@@ -134,6 +135,20 @@ fn each_command_of_the_guide_belongs_to_a_part() {
             part.is_some_and(|it| parts.contains(&it)),
             "{place}: {line}: name its subject in tests/guide-owners"
         );
+    }
+}
+
+#[test]
+fn each_file_that_the_reference_shows_is_among_the_steps_of_the_tests() {
+    let steps = files(".txt").into_iter().filter(|(path, _)| path.starts_with("tests/steps/"));
+    let steps = String::from_iter(steps.map(|(_, text)| text));
+    for (path, page) in files(".md").iter().filter(|(path, _)| path.starts_with("docs/reference/"))
+    {
+        for step in all_steps(page) {
+            if let Step::Write { text, .. } = step {
+                assert!(steps.contains(text), "{path}: tests/steps lacks this block:\n{text}");
+            }
+        }
     }
 }
 

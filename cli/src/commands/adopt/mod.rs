@@ -59,7 +59,7 @@ pub struct Arguments {
     /// HTTP path that answers with status 200 while the service is ready [default: /ready, /health, /healthz or /].
     #[arg(long, value_name = "PATH")]
     ready: Option<String>,
-    /// Name of the site, if the service refuses a probe of 127.0.0.1, or a web server has several sites.
+    /// Name of the site, if the service refuses a health check of 127.0.0.1, or a web server has several sites.
     #[arg(long, value_name = "NAME", conflicts_with = "container")]
     host: Option<String>,
     /// If the files differ from the group's release, replace them by a restart under a permit.
@@ -81,7 +81,7 @@ pub struct Arguments {
 
 /// Give an adopted service back to its unit, or make the directory of a site a plain one.
 ///
-/// The files of the present release go to the directory of the service. After one restart under a permit, the service
+/// The files of the current release go to the directory of the service. After one restart under a permit, the service
 /// runs without baton. A container needs no restart: it runs on in the unit that baton has written. Neither does a
 /// release with files only: its directory keeps the release and the paths of `persist`.
 ///

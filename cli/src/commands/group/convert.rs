@@ -87,9 +87,9 @@ pub async fn run(shared: &Shared, Arguments { group, back, dry_run, yes }: Argum
         .and_then(|text| keys::added_to(&text, &keys, &port));
     if !back {
         let heading = if file.is_some() {
-            "baton.toml gets ${port} in its probe, and these keys:"
+            "baton.toml gets ${port} in its health check, and these keys:"
         } else {
-            "keys for baton.toml, whose probe must use ${port}:"
+            "keys for baton.toml, whose health check must use ${port}:"
         };
         tell_line(&printable(&format!("{heading}\n\n{keys}")));
     }

@@ -110,7 +110,7 @@ pub struct SetArguments {
     /// Whether the group runs the scheduled jobs of its releases.
     #[arg(long, value_parser = BoolishValueParser::new(), value_name = "on|off", hide_possible_values = true, help_heading = "Times")]
     jobs: Option<bool>,
-    /// Service whose releases the group takes from now on. The next deployment replaces the present service with it.
+    /// Service whose releases the group takes from now on. The next deployment replaces the current service with it.
     #[arg(long, help_heading = "Service")]
     service: Option<ServiceName>,
     /// Allow half of the group or more to be down at once; `--allow-half=false` revokes this.

@@ -47,8 +47,8 @@ pub struct Arguments {
     /// Give the servers users although they lack the group's own lines, or storage that the others share.
     #[arg(long)]
     as_is: bool,
-    /// File to install there instead of this program: a .deb, an .rpm, a .tar.gz, or a directory with them. Of several, each server gets
-    /// the one for its system and processor.
+    /// File to install there instead of this binary: a .deb, an .rpm, a .tar.gz, or a directory with them. Of several, each server gets
+    /// the one for its system and CPU.
     #[arg(long, value_name = "FILE")]
     package: Vec<PathBuf>,
     /// Port with which a laptop defines a group that only its servers describe.

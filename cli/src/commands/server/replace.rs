@@ -46,7 +46,7 @@ pub struct Arguments {
     machine: Option<String>,
     #[command(flatten)]
     consent: Yes,
-    /// File to install there instead of this program: a .deb, an .rpm, a .tar.gz, or a directory with them.
+    /// File to install there instead of this binary: a .deb, an .rpm, a .tar.gz, or a directory with them.
     #[arg(long, value_name = "FILE")]
     package: Vec<PathBuf>,
 }

@@ -67,7 +67,7 @@ pub(super) async fn run(shared: &Shared, system: &System, package: &Package) -> 
             if old.exists() {
                 keep_old(shared, &server, (&old, &previous))?;
             }
-            tell_line(&format!("{server} has this program already, and is skipped"));
+            tell_line(&format!("{server} has this binary already, and is skipped"));
             return Ok(Exit::Done);
         }
         (true, Some(interrupted)) => Some(interrupted.id),
@@ -177,7 +177,7 @@ fn is_installed(shared: &Shared, package: &Package) -> Result<bool, Failed> {
     let system = System::here()?;
     if system.installed.is_none() {
         return Err(Failed::refused(
-            "baton was copied to this server, and not installed: run the new program's `baton install`, or replace the program by hand \
+            "baton was copied to this server, and not installed: run the new binary's `baton install`, or replace the binary by hand \
              and restart the daemon",
         ));
     }

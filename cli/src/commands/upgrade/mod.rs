@@ -33,11 +33,11 @@ done
 ///
 /// Each server needs a permit, so that the voters keep their majority and no rollout moves meanwhile. The leader goes last. A
 /// server whose new daemon does not come back gets its old package again, and the upgrade stops. You can repeat the command: it
-/// skips the servers that have this program.
+/// skips the servers that have this binary.
 ///
 /// The other servers are reached over ssh, with your own keys, by their names in the mesh.
 ///
-///   baton upgrade ./baton-0.5.0-linux-x86_64.tar.gz
+///   baton upgrade ./baton-0.6.0-linux-x86_64.tar.gz
 ///
 /// You can go back until the features of the new version are turned on (see baton level), with the file that each server keeps. Without dpkg, its name is
 /// previous-baton:
@@ -45,8 +45,8 @@ done
 ///   baton upgrade /var/lib/baton/previous.deb
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// New baton: a .deb, an .rpm, a .tar.gz, a directory with them, or the program. Of several, each server gets the one for its system
-    /// and processor.
+    /// New baton: a .deb, an .rpm, a .tar.gz, a directory with them, or the binary. Of several, each server gets the one for its system
+    /// and CPU.
     #[arg(required = true)]
     package: Vec<PathBuf>,
     /// Upgrade only this server.

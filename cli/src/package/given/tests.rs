@@ -50,7 +50,7 @@ fn a_server_that_no_package_fits_is_told_which_file_it_needs() {
     let directory = tempfile::tempdir().unwrap();
     let files = release(directory.path(), Processor::X86_64);
     let said = refusal(&files, &system(Manager::Dpkg, Processor::Arm64));
-    assert!(said.starts_with("web2: the server's processor is aarch64"), "{said}");
+    assert!(said.starts_with("web2: the server's CPU is aarch64"), "{said}");
     assert!(said.contains(&format!("baton-{VERSION}-linux-aarch64.tar.gz")), "{said}");
     assert!(
         refusal(&files[..1], &system(Manager::Rpm, Processor::X86_64)).contains("takes no .deb")

@@ -44,7 +44,7 @@ pub fn terms() -> String {
         (key.trim() == "server").then(|| value.trim())
     });
     match server {
-        Some(server) => format!("the terms of the authority at {server}"),
+        Some(server) => format!("the terms of the certificate authority at {server}"),
         None => "the terms of Let's Encrypt (https://letsencrypt.org/repository/)".to_owned(),
     }
 }
@@ -101,7 +101,7 @@ fn refusal(log: &str) -> Option<String> {
         "unauthorized" | "incorrectResponse" => {
             ". Another server answers: check the records A and AAAA, and any CDN"
         }
-        "caa" => ". Allow the authority in the domain's record CAA",
+        "caa" => ". Allow the certificate authority in the domain's record CAA",
         "rateLimited" => ". Wait for the end of that limit, or use --certificate",
         "rejectedIdentifier" => ". Use a public domain, or --certificate",
         _ => "",
@@ -111,7 +111,7 @@ fn refusal(log: &str) -> Option<String> {
         word.split_once(".well-known/").map_or(word, |(site, _)| site.trim_start_matches('"'))
     });
     let detail = shorten(Vec::from_iter(words).join(" ").trim_end_matches('.'), QUOTED_BYTES_MAX);
-    Some(format!("the authority says \"{detail}\"{cure}"))
+    Some(format!("the certificate authority says \"{detail}\"{cure}"))
 }
 
 /// Chooses the line of certbot's output that says why it has failed.
@@ -128,7 +128,7 @@ fn cause(output: &str) -> String {
         {
             let why = line.rsplit([':', ']']).next().unwrap_or_default();
             format!(
-                "certbot cannot reach the authority ({})",
+                "certbot cannot reach the certificate authority ({})",
                 why.trim_matches([' ', '\'', ')', '('])
             )
         }
@@ -160,6 +160,9 @@ mod tests {
         assert_eq!(cause(limited), "too many certificates already issued");
         let down =
             "An unexpected error occurred:\nValueError: Requesting ca/dir: Connection refused\n";
-        assert_eq!(cause(down), "certbot cannot reach the authority (Connection refused)");
+        assert_eq!(
+            cause(down),
+            "certbot cannot reach the certificate authority (Connection refused)"
+        );
     }
 }

@@ -174,7 +174,7 @@ impl Keeper {
         };
         match &failure {
             Some(why) => {
-                tracing::warn!(group = %self.group, %domain, why, "the authority gives no certificate")
+                tracing::warn!(group = %self.group, %domain, why, "the certificate authority gives no certificate")
             }
             None => tracing::info!(group = %self.group, %domain, "there is a new certificate"),
         }

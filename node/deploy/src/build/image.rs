@@ -164,7 +164,7 @@ impl<'a> ImageBuild<'a> {
                 .is_some_and(|it| it < DOCKER_WITH_LIMITS)
             {
                 caller.tell(|| format!(
-                    "note: Docker {version} cannot limit the memory or the processor of a build. Docker {DOCKER_WITH_LIMITS} and podman can, and --builder of baton group create moves builds to another server"
+                    "note: Docker {version} cannot limit the memory or the CPU of a build. Docker {DOCKER_WITH_LIMITS} and podman can, and --builder of baton group create moves builds to another server"
                 ));
             }
         }

@@ -56,7 +56,7 @@ impl From<TrafficHook> for Hook {
 pub struct HooksConfig {
     /// Program and arguments of each hook.
     pub commands: BTreeMap<Hook, Vec<String>>,
-    /// Time limit of each hook.
+    /// Timeout of each hook.
     pub timeout: Duration,
 }
 

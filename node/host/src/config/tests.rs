@@ -68,10 +68,10 @@ fn nothing_at_all_gives_the_defaults() {
 
 #[test]
 fn the_gates_of_the_guide_are_valid_and_wrong_ones_are_explained() {
-    let guide = include_str!("../../../../tests/steps/gates.txt");
+    let guide = include_str!("../../../../docs/reference/strategies.md");
     let blocks = guide.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let gates: Vec<_> = blocks.flat_map(|text| load(text).unwrap().gates.into_keys()).collect();
-    assert_eq!(gates.len(), 3, "{gates:?}");
+    assert_eq!(gates.len(), 4, "{gates:?}");
     for (text, expected) in [
         ("prometheus = \"http://a\"\nquery = \"up\"", "needs query, pass, fail and requests"),
         ("http = \"https://a\"\nmin_requests = 5", "need prometheus"),

@@ -251,7 +251,7 @@ impl Lacks {
         let other = demands.processor.as_ref().zip(own.first()).filter(|(it, _)| !own.contains(it));
         let other = other.map(|(built, own)| {
             format!(
-                "{subject} is built for {}, and the processor is {own}. Build it on such a machine",
+                "{subject} is built for {}, and the CPU is {own}. Build it on such a machine",
                 built.escape_debug()
             )
         });

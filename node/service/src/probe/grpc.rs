@@ -80,7 +80,7 @@ fn judge(end: &HeaderMap, body: &[u8], service: &str) -> Result<(), String> {
         ("0" | "", _) => Err("the answer is not that of gRPC's health service".to_owned()),
         ("5", _) => Err(format!("the health service knows no service {service:?}")),
         ("12", _) => {
-            Err("the server has no grpc.health.v1.Health. Add that service, or probe with tcp"
+            Err("the server has no grpc.health.v1.Health. Add that service, or use tcp as the health check"
                 .to_owned())
         }
         (code, _) => {

@@ -11,7 +11,7 @@ const NAMED_MAX: usize = 8;
 /// Variables that the file names, which must stay below the size of a `baton.toml`.
 const COMMENTED_MAX: usize = 200;
 
-const NO_HEALTH_CHECK: &str = "a health check, so the probe asks for /. Unless that page answers with 200 or redirects to a login, name another";
+const NO_HEALTH_CHECK: &str = "a health check, so baton asks for /. Unless that page answers with 200 or redirects to a login, name another";
 
 fn in_one_line(text: &str) -> String {
     text.replace(char::is_control, " ")

@@ -137,7 +137,7 @@ fn runs(mesh: &Mesh, version: &str) {
 
 #[test]
 fn the_port_for_webhooks_in_the_guide_is_not_one_of_the_daemon() {
-    let guide = include_str!("../../../steps/releases.txt");
+    let guide = include_str!("../../../../docs/reference/releases.md");
     let port = guide.split_once("--webhook 0.0.0.0:").unwrap().1.split('`').next().unwrap();
     let mut example = Command::new(baton());
     let config = run(example.args(["node", "--example-config"])).code(0).stdout;

@@ -83,7 +83,7 @@ const LIMITS: &[(&str, &[Limit])] = &[
         ("protocol/src/trust/credential.rs", "CREDENTIALS_MAX", Count, "signing keys"),
         ("protocol/src/fleet/group.rs", "STAGES_MAX", Count, "stages of a group"),
         ("protocol/src/fleet/group.rs", "GATES_MAX", Count, "gates of a group"),
-        ("protocol/src/limits.rs", "GATE_TIMEOUT_MAX", Seconds, "time limit of a gate"),
+        ("protocol/src/limits.rs", "GATE_TIMEOUT_MAX", Seconds, "timeout of a gate"),
         ("protocol/src/fleet/group.rs", "FREEZE_WINDOWS_MAX", Count, "freeze windows of a group"),
         ("protocol/src/limits.rs", "WATCHERS_MAX", Count, "servers that read a balancer of one group"),
         ("protocol/src/limits.rs", "DOMAINS_MAX", Count, "domains of one group"),

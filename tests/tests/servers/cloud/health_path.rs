@@ -49,7 +49,7 @@ fn two_slots_behind_caddy_are_refused_with_the_way_that_works() {
     let caddyfile = |page: &'static str| {
         page.split("```").find(|it| it.contains("# /etc/caddy/Caddyfile")).unwrap()
     };
-    serve(caddyfile(include_str!("../../../steps/balancers.txt")));
+    serve(caddyfile(include_str!("../../../../docs/reference/balancers.md")));
     wait_for(&lab, "baton status -o json | grep '\"checks_whole_servers\": *true'");
     let said = typed(&lab, "baton group set web --second-port 8001", 2);
     assert!(said.contains("baton group create web --behind"), "{said}");

@@ -103,7 +103,7 @@ fn without_the_authority_deployments_work_and_the_old_certificate_stays() {
     lb1.output(&format!("while [ $(date +%s) -lt $(({end} - 25)) ]; do sleep 1; done"));
     wait_for(
         &lab,
-        "baton status | grep 'the certificate of shop.example.*cannot reach the authority'",
+        "baton status | grep 'the certificate of shop.example.*cannot reach the certificate authority'",
     );
     wait_for(&lab, "baton events -o json | grep certificate-failing");
     typed(&lab, "baton doctor", 4);

@@ -1,4 +1,4 @@
-//! The pages in `docs/reference/applications`, word for word, each with software that others have written.
+//! The setups by hand in `tests/steps/applications`, each with software that others have written.
 
 mod files;
 mod grpc;

@@ -157,5 +157,5 @@ fn upgrade_in_steps(lab: &Lab, old: &[String]) {
     web.shell("baton upgrade baton_0.6.0-1_amd64.deb").code(5);
     web.output("baton rollout show -g web --wait");
     let [_, all] = baton_tests::guide::exact_steps(UPGRADES, "Upgrade");
-    assert!(all.run(lab).code(0).stderr.contains("web2 has this program already"));
+    assert!(all.run(lab).code(0).stderr.contains("web2 has this binary already"));
 }
