@@ -2,6 +2,7 @@
 
 mod applications;
 mod deployments;
+mod first_month;
 mod growth;
 mod servers;
 
