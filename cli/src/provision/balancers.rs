@@ -46,6 +46,7 @@ pub async fn finish(
     if view.settings.domains.names.is_empty() {
         return Ok(lines);
     }
+    let view = await_readable(shared, group, view).await;
     // A balancer that was just set up has restarted its daemon, so the leader may not have heard of it yet.
     let is_awaited = |name: &&String| {
         new.iter().any(|it| it.as_str() == *name)
@@ -85,7 +86,24 @@ pub async fn finish(
         tokio::time::sleep(LOOK_EVERY).await;
     }
     lines.extend(certificates.chunk_by(|a, b| a.domain == b.domain).flat_map(in_words));
+    let unread = view.front.unread.keys().filter(|name| !awaited.contains(name));
+    lines.extend(unread.map(|name| {
+        format!(
+            "{name}: cannot be read, so its certificates are not known. For the cause: baton status"
+        )
+    }));
     Ok(lines)
+}
+
+/// Returns the group once the leader can read all its balancers, or after [`SILENT_AT_MOST`]. The
+/// preparation has just reloaded them, and one that is silent for a moment would be taken for dead.
+async fn await_readable(shared: &Shared, group: &GroupName, mut view: GroupView) -> GroupView {
+    let until = Instant::now() + SILENT_AT_MOST;
+    while !view.front.unread.is_empty() && Instant::now() < until {
+        tokio::time::sleep(LOOK_EVERY).await;
+        view = view_of(shared, group).await.unwrap_or(view);
+    }
+    view
 }
 
 /// Returns those of the `named` balancers that do not have the group yet.
