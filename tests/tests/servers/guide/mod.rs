@@ -63,9 +63,9 @@ impl<'a> Reader<'a> {
         match step {
             Step::Run { command, .. } => {
                 let line = if ASKING.iter().any(|it| command.contains(it)) {
-                    "({} --yes) 2>&1"
+                    "( {} --yes ) 2>&1"
                 } else {
-                    "({}) 2>&1"
+                    "( {} ) 2>&1"
                 };
                 step.run_within(self.lab, line).code(0).stdout
             }
