@@ -64,8 +64,12 @@ impl Fleet {
         let id = |name: &NodeName| {
             let found = self.members.iter().find(|(_, member)| member.name == *name);
             found.map(|(node, _)| *node).ok_or_else(|| {
+                let mut known =
+                    Vec::from_iter(self.members.values().map(|member| member.name.as_str()));
+                known.sort_unstable();
                 Refusal::Order(format!(
-                    "there is no server {name}; to list them: baton server list"
+                    "there is no server {name}. The mesh has {}",
+                    crate::text::shorten(&known.join(", "), 300)
                 ))
             })
         };
