@@ -122,6 +122,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
                 true => BTreeSet::new(),
                 false => permissions(shared, named.into_iter().flatten().collect()).await?,
             };
+            warn_of_unknown_groups(shared, deployments.iter().chain(&groups).collect()).await?;
             let rights = Rights {
                 services: scope(services, all_services),
                 deployments: scope(deployments, false),
@@ -138,6 +139,25 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
 
 fn scope<T: Ord>(names: Vec<T>, all: bool) -> Scope<T> {
     if all { Scope::All } else { Scope::Only(names.into_iter().collect()) }
+}
+
+/// Warns of each group that the mesh lacks. That is no error, because a key may be made before its group.
+async fn warn_of_unknown_groups(
+    shared: &Shared,
+    named: BTreeSet<&GroupName>,
+) -> Result<(), Failed> {
+    if named.is_empty() {
+        return Ok(());
+    }
+    let known = shared.client().status().await?.groups;
+    for name in named {
+        if known.iter().all(|group| group.name != name.as_str()) {
+            tell_line(&format!(
+                "warning: the mesh has no group {name} yet, and the rights of a key cannot be changed. Check the name: baton status"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the permissions of a new key that deploys: the `named` ones, and that of each such key.

@@ -26,9 +26,10 @@ pub fn signer(file: Option<&Path>) -> Result<Signer, Failed> {
     let text = match file {
         Some(path) => std::fs::File::open(path).and_then(baton_files::file::read_secret)
             .map_err(|error| Failed::refused(format!("{}: {error}", path.display())))?,
-        None => std::env::var(KEY_VARIABLE).map_err(|_| {
+        // GitHub Actions gives a step an empty text for a secret that it does not know.
+        None => std::env::var(KEY_VARIABLE).ok().filter(|text| !text.trim().is_empty()).ok_or_else(|| {
             Failed::refused(format!(
-                "the variable {KEY_VARIABLE} is not set: pass the secret of the CI system to this step. To make a key, run \
+                "the variable {KEY_VARIABLE} is not set, or empty: pass the secret of the CI system to this step. To make a key, run \
                  baton key new on the server that founded the mesh"
             ))
         })?,

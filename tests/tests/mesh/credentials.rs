@@ -103,6 +103,18 @@ fn a_ci_system_releases_its_own_service_until_its_key_is_revoked() {
 }
 
 #[test]
+fn a_misspelled_group_and_an_empty_secret_are_named() {
+    let mesh = Mesh::start(1, "1");
+    let made = mesh.cli(0, &["key", "new", "ci", "--service", "web", "--deploy", "web,wbe"]);
+    let warnings = made.code(0).stderr;
+    assert!(warnings.contains("no group wbe") && !warnings.contains("no group web"), "{warnings}");
+
+    let sign = ["release", "sign", &mesh.release("v1", ""), "--version", "v1"];
+    let refused = run(mesh.command(0, &sign).env("BATON_KEY", "\n")).code(2).stderr;
+    assert!(refused.contains("BATON_KEY is not set, or empty: pass the secret"), "{refused}");
+}
+
+#[test]
 fn a_release_file_is_signed_deployed_and_revoked_as_the_guide_says() {
     let mesh = Mesh::start(1, "1");
     mesh.cli(0, &["group", "set", "web", "--allow-downtime"]).code(0);

@@ -191,6 +191,7 @@ impl Connected {
         let changed = changed.map(|server| server.host.login.host).collect();
         let spare = status.to_spare();
         let reach = match status.silent.as_deref().unwrap_or_default() {
+            [] if status.members == 1 => "the mesh has one server".to_owned(),
             [] => format!("all {} servers reach each other", status.members),
             silent => {
                 format!("no answer from {}; the other servers reach each other", named(silent))

@@ -219,6 +219,7 @@ fn the_line_web_of_a_procfile_is_the_command_unless_it_needs_another_platform() 
             "node serve.js",
             "node serve.js",
         ),
+        (&[("index.html", ""), ("serve.py", "")], "python3 serve.py", "python3 serve.py"),
         (&[NODE], "npm start", "node server.js"),
         (&jar, "java -Xmx1g -jar target/shop-1.0.jar --a", "java -Xmx1g -jar app.jar --a"),
         (&go, "bin/shop serve --port $PORT", "./server serve --port ${port}"),
