@@ -85,7 +85,7 @@ fn a_canary_gets_its_share_and_a_dead_nginx_counts_as_its_server() {
     println!("{counts:?}");
     assert!((0.09..=0.11).contains(&share), "{counts:?}");
     typed(&lab, "baton rollout promote", 0);
-    wait_for(&lab, "baton rollout show | grep 'on web: done'");
+    typed(&lab, "baton rollout show --wait", 0);
     assert_none_failed(&lab, 8000);
 
     lab["web2"].output("systemctl stop nginx");

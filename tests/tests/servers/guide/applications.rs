@@ -11,6 +11,9 @@ use crate::laptop::readme::put_django;
 fn django_gets_a_place_for_its_uploads() {
     let Some(lab) = mesh(&[]) else { return };
     put_django(&lab);
+    // `baton new` proposes only one server for a database in a file.
+    let database = "DATABASES['default']['NAME'] = os.environ.get('DATABASE_URL', ':memory:')";
+    typed(&lab, &format!("echo \"{database}\" >>shop/settings.py"), 0);
     let mut reader = Reader::of(&lab, "applications");
     reader.through("new");
     // The part `laptop` has the mirror from which a release gets its own Python.

@@ -191,7 +191,7 @@ fn nothing_becomes_a_worker_or_the_port_that_was_not_meant_so() {
 fn the_line_web_of_a_procfile_is_the_command_unless_it_needs_another_platform() {
     let django = [MANAGE, ("mysite/settings.py", "STATIC_ROOT = 'x'")];
     let (jar, go) = ([("pom.xml", "spring-boot")], [("go.mod", ""), ("main.go", "package main")]);
-    let cases: [(&[_], _, _); 10] = [
+    let cases: [(&[_], _, _); 11] = [
         (
             &django,
             "daphne -p $PORT mysite.asgi:application",
