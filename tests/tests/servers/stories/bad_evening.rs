@@ -18,10 +18,10 @@ const LOST_SERVERS: &str = include_str!("../../../steps/lost-servers.txt");
 const ALERTS: &str = include_str!("../../../../integrations/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../../integrations/grafana/dashboard.json");
 
-/// Service that is always ready. In a version that ends with `bad`, it fails its users, and passes the visit from its own server.
+/// Service that is always ready. In a version that ends with `bad`, it fails its users, and passes each visit of baton.
 const SHOP: &str = "const version = require('fs').readFileSync('VERSION', 'utf8');
-require('http').createServer(({ url, socket }, response) => {
-  response.statusCode = version.endsWith('bad') && url != '/ready' && !socket.remoteAddress.endsWith('127.0.0.1') ? 500 : 200;
+require('http').createServer(({ url, headers }, response) => {
+  response.statusCode = version.endsWith('bad') && url != '/ready' && headers['user-agent'] != 'baton-visit' ? 500 : 200;
   response.end(version);
 }).listen(process.argv[2]);";
 

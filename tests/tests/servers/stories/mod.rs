@@ -151,7 +151,9 @@ fn two_groups_follow_one_branch_in_turn_behind_one_balancer() {
     web.output("! curl -s web1:9000");
     let [follow_pushes] = exact_steps(RELEASES, "Each push to a branch");
     follow_pushes.follow(&lab, 0);
-    web.wait_for("baton rollout list -g api | grep -w done");
+    for group in ["web", "api"] {
+        web.wait_for(&format!("baton rollout list -g {group} | grep -w done"));
+    }
     // The guide's command looks only once a minute.
     web.output(&format!("{follow} -g web"));
 
