@@ -141,6 +141,21 @@ fn what_runs_is_known_still_when_a_node_comes_back_into_a_group() {
     assert_eq!(condition(&agent), Some(Condition::Available));
 }
 
+#[test]
+fn a_new_member_is_starting_until_its_first_probe_ends_or_its_deadline_passes() {
+    let mut agent = agent();
+    let Input::DesiredState(mut state) = desired(&[web()]) else { panic!("no state") };
+    state.assignments.values_mut().for_each(|assignment| assignment.standing = Standing::New);
+    agent.handle(Instant::ZERO, Input::DesiredState(state));
+    receive(
+        &mut agent,
+        [ServiceEvent::Found { running: None }, ServiceEvent::Started { release: RUNNING }],
+    );
+    assert_eq!(condition(&agent), Some(Condition::moving("starting", 0)));
+    let late = agent.report(Instant::ZERO.after(Duration::from_secs(3600)));
+    assert_eq!(late.services[&web()].condition, Condition::Unseen);
+}
+
 /// Returns the desired state of a holder whose permit is in `phase`.
 fn held(release: ReleaseId, phase: PermitPhase) -> Input {
     let (id, rollout) = (PermitId::default(), RolloutId::default());

@@ -127,6 +127,8 @@ impl ServiceController {
             Condition::Unready { reason } if self.is_first_start(now) => {
                 Condition::Moving { step: format!("{STARTING} ({reason})") }
             }
+            // The first probe can take seconds, in which the leader would call the rollout blocked.
+            Condition::Unseen if self.is_first_start(now) => Condition::moving(STARTING, 0),
             condition => condition,
         }
     }
