@@ -253,7 +253,9 @@ async fn complete(shared: &Shared, silent: &[String]) -> Result<Status, Failed> 
         let mut findings = connections::check(&seen);
         findings.retain(|finding| !finding.servers.iter().all(|server| silent.contains(server)));
         let enough_vote = seen.status.voters_to_spare > 0 || seen.status.members < 3;
-        if findings.is_empty() && (enough_vote || Instant::now() >= until) {
+        // A daemon that has restarted for its new key is connected a moment before the leader has its report.
+        let all_answer = seen.status.silent.iter().flatten().all(|server| silent.contains(server));
+        if findings.is_empty() && ((enough_vote && all_answer) || Instant::now() >= until) {
             return Ok(seen.status);
         }
         if Instant::now() >= until {
