@@ -65,6 +65,8 @@ impl fmt::Display for Program {
 pub enum PortCheck {
     /// No probe counts while another program has the port.
     Required,
+    /// As `Required`, and another program had the port at the last look.
+    Taken,
     /// Another program on the port is a warning. The service may be serving through that program, and must not leave its balancers.
     Advised,
     /// The owner of the port is known.
@@ -89,11 +91,21 @@ impl PortCheck {
         self != Self::Done
     }
 
+    /// Returns whether a probe fails if another program may have answered it.
+    pub fn is_required(self) -> bool {
+        matches!(self, Self::Required | Self::Taken)
+    }
+
     /// Judges the listeners on the port. `declared` is the group's `port_owner`.
     pub fn judge(&mut self, listeners: &[Listener], declared: Option<&str>) -> PortVerdict {
         let foreign = foreign(listeners, declared)
             .filter(|_| self.is_due() && !mutant::active(Mutant::ForeignPortBelieved));
         let Some((address, program)) = foreign else {
+            // The look comes after the probe, and people are told to stop the other program.
+            if *self == Self::Taken && listeners.is_empty() {
+                *self = Self::Required;
+                return PortVerdict::Failed("the other program on its port has just ended".into());
+            }
             // A service that is probed by a command may bind its port later.
             if !listeners.is_empty() {
                 *self = Self::Done;
@@ -106,7 +118,8 @@ impl PortCheck {
             address.port(),
             program.declaration()
         );
-        if *self == Self::Required {
+        if self.is_required() {
+            *self = Self::Taken;
             return PortVerdict::Failed(text);
         }
         *self = Self::Done;
@@ -154,6 +167,16 @@ mod tests {
         }
         assert_eq!(check.judge(&[own("0.0.0.0:80")], None), PortVerdict::Passed);
         assert!(!check.is_due());
+    }
+
+    #[test]
+    fn the_last_answer_of_a_program_that_ends_does_not_count() {
+        let mut check = PortCheck::Required;
+        check.judge(&[apache("0.0.0.0:80")], None);
+        assert!(matches!(check.judge(&[], None), PortVerdict::Failed(_)));
+        // This one cannot have been answered at the port.
+        assert_eq!(check.judge(&[], None), PortVerdict::Passed);
+        assert!(check.is_required());
     }
 
     #[test]

@@ -60,7 +60,7 @@ impl<S: Supervisor> Service<S> {
         let looked = tokio::task::spawn_blocking(look).await;
         let listeners = match looked.unwrap_or_else(|panic| Err(panic.to_string())) {
             Ok(listeners) => listeners,
-            Err(why) if self.port == PortCheck::Required => {
+            Err(why) if self.port.is_required() => {
                 return Err(format!("port {port} answers, and its owner is not known: {why}"));
             }
             // The next probe looks again.
