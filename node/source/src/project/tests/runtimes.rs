@@ -78,6 +78,19 @@ fn a_workspace_names_its_members_and_each_is_built_from_its_top() {
 }
 
 #[test]
+fn a_page_at_the_top_of_a_workspace_makes_a_site_only_on_request() {
+    let (_root, top) = project(&[
+        ("package.json", r#"{"workspaces": ["api"]}"#),
+        ("index.html", ""),
+        ("api/package.json", &format!("{{{NODE}}}")),
+    ]);
+    let refusal = propose(&top, None, Wanted::Best).unwrap_err().message;
+    assert!(refusal.contains("api (Node.js)"), "{refusal}");
+    let site = propose(&top, Some("static"), Wanted::Best).unwrap().text();
+    assert!(!site.contains("[run]"), "{site}");
+}
+
+#[test]
 fn the_build_and_the_database_are_those_for_production() {
     let pom = "spring-boot-starter-actuator <profile><id>war</id></profile> <profile>\n<id>prod</id></profile>";
     let (spring, _) = proposed(&[
