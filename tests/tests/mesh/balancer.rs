@@ -71,16 +71,19 @@ fn a_server_in_maintenance_counts_as_down_and_stays_there() {
     mesh.cli(1, &["release", "get", "v2", "--to", mesh.dir().join("copy").to_str().unwrap()])
         .code(0);
     mesh.cli(0, &["deploy", "v2", "-g", "web", "--no-wait"]).code(0);
+    // The rollout is blocked only once the others have gone, one after the other.
+    let updated = |port: &u16| probe(*port).as_deref() == Some("v2");
+    for count in 1..=4 {
+        wait("n2 holds up no other server", || {
+            (mesh.ports().iter().filter(|port| updated(port)).count() >= count).then_some(())
+        });
+    }
     wait("it names n2", || {
         mesh.obstacle(0).contains("lb's balancer has n2 in MAINT").then_some(())
     });
     assert_eq!(balancer.haproxy.state("n2").split(' ').next(), Some("MAINT"));
     let seen = prober.finish();
     assert!(seen.most_down <= 2, "2 may be down, and n2 is: {seen:?}");
-    wait("n2 holds up no other server", || {
-        let updated = |port: &u16| probe(*port).as_deref() == Some("v2");
-        (mesh.ports().iter().filter(|port| updated(port)).count() >= 4).then_some(())
-    });
     balancer.haproxy.ask("set server web/n2 state ready");
     wait_for_the_end(&mesh);
     mesh.assert_version("v2");

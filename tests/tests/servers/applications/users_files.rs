@@ -16,8 +16,12 @@ http = "http://127.0.0.1:8000/VERSION"
 
 const SCHEMA: &str = include_str!("../../../../docs/reference/node-toml.schema.json");
 
+const CONVERTED: &str = r#"{"user": "www-data", "show_release": false, "workers": {}, "service": {
+    "unit": "other.service", "was_enabled": true, "command": ["sleep", "600"], "env": {},
+    "stop_signal": 15, "stop_seconds": 5, "lines": ["LimitNOFILE=4096"]}}"#;
+
 /// Settings of a group that has run with none but its port. Together they have each key.
-const CHANGES: [&str; 19] = [
+const CHANGES: [&str; 20] = [
     "directory = '/srv/shop'",
     "directory = '/srv/shop'\npersist = ['uploads', 'db.sqlite3']",
     "user = 'www-data'",
@@ -27,6 +31,7 @@ const CHANGES: [&str; 19] = [
     "credentials = { key = '/etc/hostname' }",
     "hooks = { before_drain = ['true'] }",
     "port_owner = 'nginx'",
+    "converted = '/etc/baton/web.converted.json'",
     "site = 'static'",
     "reload = ['ssh.service']",
     "container = { engine = 'docker' }",
@@ -73,6 +78,7 @@ fn no_change_of_node_toml_restarts_a_service_without_a_permit() {
         web.output("systemctl show --value --property MainPID baton-web && curl -sf localhost:8000/VERSION")
     };
     let before = process();
+    web.put_file("/etc/baton/web.converted.json", CONVERTED);
     for change in CHANGES {
         configure(web, change);
         // A restart that must not happen would follow the first look at once.
