@@ -300,14 +300,17 @@ impl Undo<'_> {
                 services.iter().all(|service| !service.join(id.to_string()).exists())
             })
         };
-        let list = || output(&[&program, "images", "--format={{.Repository}}:{{.Tag}}"]);
+        let list = || output(&[program.as_str(), "images", "--format={{.Repository}}:{{.Tag}}"]);
         // The engine keeps an image that has a container, and the daemon may remove one first.
-        list()?.lines().filter(is_gone).for_each(|name| _ = output(&[&program, "rmi", name]));
+        list()?
+            .lines()
+            .filter(is_gone)
+            .for_each(|name| _ = output(&[program.as_str(), "rmi", name]));
         self.kept
             .own
             .extend(list()?.lines().filter(is_gone).map(|name| format!("the image {name}")));
         tokio::runtime::Handle::current().block_on(caches::remove_layers(engine, self.group))?;
-        let names = output(&[&program, "volume", "ls", "--quiet"])?;
+        let names = output(&[program.as_str(), "volume", "ls", "--quiet"])?;
         self.kept.data.extend(
             names
                 .lines()
