@@ -34,8 +34,8 @@ pub struct Servers {
     /// Groups and hosts of the inventory, as for Ansible: web,db1 or 'web*:!web3' [default: all].
     #[arg(long, value_name = "GROUP", value_delimiter = ',', requires = "inventory")]
     limit: Vec<String>,
-    /// File to install there instead of this program: a .deb, an .rpm, a .tar.gz, or a directory with them. Of several, each server gets
-    /// the one for its system and processor.
+    /// File to install there instead of this binary: a .deb, an .rpm, a .tar.gz, or a directory with them. Of several, each server gets
+    /// the one for its system and CPU.
     #[arg(long, value_name = "FILE", requires = "hosts")]
     package: Vec<PathBuf>,
 }
