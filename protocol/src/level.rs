@@ -20,8 +20,10 @@ impl Level {
     pub const FIFTH: Self = Self(5);
     /// Level from which a repeated order follows its rollout, and one deployment can have a consent to downtime.
     pub const SIXTH: Self = Self(6);
+    /// Level from which a new server waits while the files of its group are on one other server alone.
+    pub const SEVENTH: Self = Self(7);
     /// Highest level that this program understands.
-    pub const HIGHEST: Self = Self::SIXTH;
+    pub const HIGHEST: Self = Self::SEVENTH;
 
     /// Returns the level that can read a frame. A frame that no level can read counts as one of the lowest.
     pub fn of_frame(frame: &[u8]) -> Self {
@@ -55,7 +57,7 @@ impl Level {
 }
 
 /// Features that people get with a level.
-const FEATURES: [(Level, &str); 25] = [
+const FEATURES: [(Level, &str); 26] = [
     (Level::THIRD, "upgrades are recorded as a kind of maintenance of their own"),
     (
         Level::THIRD,
@@ -108,6 +110,7 @@ const FEATURES: [(Level, &str); 25] = [
         Level::SIXTH,
         "a new key for a CI system builds, steers its own rollouts, and can have --promote, --logs and --dockerfile",
     ),
+    (Level::SEVENTH, "a second server gets no users until it shares the files of persist"),
 ];
 
 impl Default for Level {

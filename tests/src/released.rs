@@ -19,8 +19,11 @@ pub const THIRD: &str = "f9360787";
 /// Commit that wrote the fourth format.
 pub const FOURTH: &str = "fd7c800b";
 
-/// Commit that wrote the fifth format. The tests of upgrades begin with its package.
+/// Commit that wrote the fifth format.
 pub const FIFTH: &str = "f1766d83";
+
+/// Commit that wrote the sixth format. The tests of upgrades begin with its package.
+pub const SIXTH: &str = "b8169c4b";
 
 /// Directory with the frozen files of each commit.
 pub const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
@@ -59,10 +62,15 @@ impl Frozen {
     }
 }
 
-/// Returns the Debian package of [`FIFTH`]. The first call builds it from the repository's history, which takes minutes.
+/// Returns the Debian package of the last release.
 pub fn package() -> PathBuf {
+    package_of(SIXTH)
+}
+
+/// Returns the Debian package of a commit. The first call builds it from the repository's history, which takes minutes.
+pub fn package_of(commit: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    run(Command::new(".ci/released").arg(FIFTH).current_dir(root)).code(0).stdout.trim().into()
+    run(Command::new(".ci/released").arg(commit).current_dir(root)).code(0).stdout.trim().into()
 }
 
 /// Asserts that `now` has every value of `then`, except for these fields. It may have further fields.

@@ -29,7 +29,7 @@ fn the_setup_leads_three_new_servers_to_a_rollback_without_a_failed_request() {
     assert!((1..=COMMANDS_MAX).contains(&commands), "{steps:#?}");
     let package = debian_package();
     let Some(lab) = Lab::of_three() else { return };
-    lab["web1"].copy_file(&package, "/root/baton_0.6.0-1_amd64.deb");
+    lab["web1"].copy_file(&package, "/root/baton_0.7.0-1_amd64.deb");
     lab.allow_ssh("web1");
     // As after `apt install haproxy`.
     lab["lb1"].shell("systemctl enable --now haproxy").code(0);

@@ -17,4 +17,4 @@ usage:
                 only: main
             group: web
             project: .
-            program: 0.6.0
+            program: 0.7.0

@@ -345,10 +345,6 @@ impl<'a> Operator<'a> {
                 second if line.ends_with("--reboot") && second.text.contains("connection") => {
                     Said { code: Some(ABANDONED), ..second }
                 }
-                // Below level 6, a repeated command does not follow its rollout.
-                second @ Said { code: Some(5), .. } if self.site.json("level")["mesh"] == 5 => {
-                    Said { code: Some(ABANDONED), ..second }
-                }
                 second => second,
             },
             // A server that has left or reboots takes no second command.

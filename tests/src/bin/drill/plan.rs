@@ -249,7 +249,6 @@ impl Dice {
         let kind = self.one_of(&[Process, Process, Process, Static, Php, Docker]);
         let (servers, released) = (self.one_of(&[1, 2, 2, 2, 3, 4]), self.below(4) == 0);
         let front = match self.one_of(&[Nginx, Domain, Domain, Haproxy, Behind]) {
-            Nginx if released => Domain,
             Behind if matches!(kind, Static | Php) => Domain,
             front => front,
         };

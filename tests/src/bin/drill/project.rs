@@ -84,7 +84,6 @@ pub fn is_bad(release: &str) -> bool {
 pub fn files(setup: &Setup, release: &str, flaw: Option<Flaw>) -> Vec<(String, String)> {
     // Only baton's own site finds the files of another release in time, and only for a process. An image cannot have `assets`.
     let finds_files = matches!(setup.front, Front::Nginx | Front::Domain)
-        && !setup.released
         && matches!(setup.kind, Kind::Process | Kind::Docker);
     let style = match setup.kind == Kind::Docker && !finds_files {
         true => "assets/shop.css".to_owned(),
@@ -111,7 +110,7 @@ pub fn files(setup: &Setup, release: &str, flaw: Option<Flaw>) -> Vec<(String, S
         toml += "drain = { balancer_delay = '5s', return_delay = '5s' }\n";
     }
     if matches!(setup.kind, Kind::Php | Kind::Static) {
-        toml += if setup.released { "[files]\n" } else { "files.closed = ['private']\n" };
+        toml += "files.closed = ['private']\n";
     }
     if setup.kind != Kind::Static || flaw.is_none() {
         files.push((&style, "p { color: teal }"));
@@ -139,10 +138,10 @@ pub fn files(setup: &Setup, release: &str, flaw: Option<Flaw>) -> Vec<(String, S
 }
 
 fn is_closed_by_release(setup: &Setup) -> bool {
-    matches!(setup.kind, Kind::Php | Kind::Static) && !setup.released
+    matches!(setup.kind, Kind::Php | Kind::Static)
 }
 
 /// Returns whether the operator's own lines for nginx close the path.
 pub fn is_closed_by_lines(setup: &Setup) -> bool {
-    !is_closed_by_release(setup) && !setup.released && setup.front != Front::Haproxy
+    !is_closed_by_release(setup) && setup.front != Front::Haproxy
 }

@@ -20,10 +20,10 @@ use baton_protocol::machine::Machine as _;
 use baton_protocol::node::Node;
 use baton_protocol::time::Instant;
 use baton_protocol::trust;
-use baton_protocol::trust::credential::Signer;
+use baton_protocol::trust::credential::{Permission, Signer};
 use baton_protocol::trust::token::{JoinToken, TokenError};
 use baton_tests::programs::{Ended, baton, run};
-use baton_tests::released::{FIFTH, FIRST, FOURTH, Frozen, SECOND, THIRD};
+use baton_tests::released::{FIFTH, FIRST, FOURTH, Frozen, SECOND, SIXTH, THIRD};
 
 fn text(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap()
@@ -60,7 +60,14 @@ fn assert_whole(frozen: &Frozen, fleet: &Fleet) {
                 String::new(),
             )
             .unwrap();
-        assert_eq!(fleet.commands_for(&order), Ok(Vec::new()), "its own document changes {name}");
+        // From the sixth level on, the order itself goes into the log, and the comparison below tells.
+        if fleet.level() < Level::SIXTH {
+            assert_eq!(
+                fleet.commands_for(&order),
+                Ok(Vec::new()),
+                "its own document changes {name}"
+            );
+        }
         assert_eq!(
             (order.definition, &order.policy),
             (group.settings.definition.clone().unwrap_or_default(), &group.policy)
@@ -121,7 +128,7 @@ fn assert_whole(frozen: &Frozen, fleet: &Fleet) {
 
 #[test]
 fn data_from_the_second_format_on_opens_whole() {
-    [SECOND, THIRD, FOURTH, FIFTH].map(Frozen::of).iter().for_each(opens_whole);
+    [SECOND, THIRD, FOURTH, FIFTH, SIXTH].map(Frozen::of).iter().for_each(opens_whole);
 }
 
 #[test]
@@ -164,6 +171,28 @@ fn groups_of_the_fifth_format_have_their_kind_domain_runtime_and_key() {
     assert_eq!(trusted.unwrap().publisher, *key.credential());
 }
 
+#[test]
+fn groups_of_the_sixth_format_have_their_document_snippets_worker_and_key_that_builds() {
+    let frozen = Frozen::of(SIXTH);
+    let fleet = stored_fleet(&frozen.data_dir("web2"));
+    let name = "feed".parse().unwrap();
+    assert_eq!(
+        fleet.document(&name),
+        Document::from_toml(&text(&frozen.path("feed.toml"))).unwrap()
+    );
+    assert!(fleet.groups()[&"wiki".parse().unwrap()].settings.lines.is_some());
+    let id = fleet.groups()[&name].stable.unwrap();
+    let manifest = Store::open(&frozen.data_dir("web2")).unwrap().manifest(id).unwrap();
+    assert_eq!(manifest.service().unwrap().once, ["beat".parse().unwrap()]);
+    let (release, mesh) = (&fleet.releases()[&id], fleet.mesh().unwrap().0);
+    assert_eq!(release.header.build.as_ref().unwrap().group, name);
+    let key: Signer = text(&frozen.path("builder.key")).parse().unwrap();
+    let trusted = trust::release::verify(&release.signed, mesh, fleet.credentials());
+    let publisher = trusted.unwrap().publisher;
+    assert_eq!(publisher.key, key.credential().key);
+    assert!(publisher.rights.permissions.contains(&Permission::Build));
+}
+
 fn opens_whole(frozen: &Frozen) {
     for server in ["web1", "web2", "lb1"] {
         let dir = frozen.data_dir(server);
@@ -191,6 +220,7 @@ fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
     replay(&Frozen::of(THIRD), Level::THIRD);
     replay(&Frozen::of(FOURTH), Level::FOURTH);
     replay(&Frozen::of(FIFTH), Level::FIFTH);
+    replay(&Frozen::of(SIXTH), Level::SIXTH);
 }
 
 fn replay(frozen: &Frozen, level: Level) {
@@ -257,9 +287,8 @@ fn an_interrupted_migration_can_be_repeated() {
 
 #[test]
 fn a_damaged_or_newer_state_is_named_and_left_as_it_is() {
-    for (commit, command) in
-        [(FIRST, "migrate"), (SECOND, "node"), (THIRD, "node"), (FOURTH, "node"), (FIFTH, "node")]
-    {
+    for commit in [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
+        let command = if commit == FIRST { "migrate" } else { "node" };
         let frozen = Frozen::of(commit);
         let dir = frozen.data_dir("web1");
         let (path, disk) = (dir.join(STATE_FILE), read_state(&dir.join(STATE_FILE)).unwrap());

@@ -6,7 +6,7 @@ use std::process::Command;
 use baton_host::config::Config;
 use baton_protocol::baton_toml::service;
 use baton_tests::programs::{baton, run};
-use baton_tests::released::{DIRECTORY, FIFTH, FIRST, FOURTH, SECOND, THIRD};
+use baton_tests::released::{DIRECTORY, FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD};
 use serde_json::Value;
 
 /// The API's test makes sure that this is what the code serves.
@@ -108,7 +108,7 @@ fn present() -> Present {
 #[test]
 fn no_released_command_option_key_exit_code_field_route_or_metric_is_gone() {
     let (mut present, mut gone) = (present(), Vec::new());
-    for commit in [FIRST, SECOND, THIRD, FOURTH, FIFTH] {
+    for commit in [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH] {
         let list = std::fs::read_to_string(format!("{DIRECTORY}/{commit}/interfaces.txt")).unwrap();
         assert!(list.lines().count() > 100);
         gone.extend(

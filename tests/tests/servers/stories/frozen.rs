@@ -3,7 +3,7 @@
 use baton_tests::guide::command;
 use baton_tests::lab::Lab;
 use baton_tests::package::debian_package;
-use baton_tests::released::{FIFTH, FIRST, FOURTH, Frozen, SECOND, THIRD, assert_kept};
+use baton_tests::released::{FIFTH, FIRST, FOURTH, Frozen, SECOND, SIXTH, THIRD, assert_kept};
 use serde_json::Value;
 
 use super::{UPGRADES, json};
@@ -137,6 +137,27 @@ fn servers_of_the_fifth_format_go_on_with_their_domain_runtime_and_key_for_ci() 
     assert_eq!(lab["lb1"].output(page), "w2");
     let listed = web.shell("BATON_KEY=$(cat pipeline.key) baton --remote web1 rollout list");
     assert!(listed.code(2).stderr.contains("lacks the right"));
+}
+
+#[test]
+fn servers_of_the_sixth_format_go_on_with_their_snippets_worker_and_key_that_builds() {
+    let Some(lab) = go_on_behind_nginx(SIXTH, 6, &["api", "chat", "feed"]) else { return };
+    let (web, lb) = (&lab["web1"], &lab["lb1"]);
+    let snippets = "curl -sk --resolve wiki.example:443:127.0.0.1 -w '%{http_code} %header{x-snippet}' https://wiki.example/snippet";
+    assert_eq!(lb.output(snippets), "204 domain");
+    assert_eq!(json(web, "group apply feed.toml --dry-run")["changed"], false);
+    web.output("baton level raise");
+    lb.output(
+        "mkdir feed && cp web1/var/lib/baton/releases/feed/*/tree/baton.toml feed \
+         && BATON_KEY=$(cat builder.key) baton --remote web1:7402 deploy ./feed --build --version f2",
+    );
+    assert_eq!(web.output("curl -sf localhost:8400"), "built-f2");
+    baton_tests::mesh::wait("one worker", || {
+        let workers = lab.servers()[..2]
+            .iter()
+            .map(|server| server.output("pgrep -cf '^[^ ]*sleep 86400' || true"));
+        matches!(workers.collect::<String>().as_str(), "10" | "01").then_some(())
+    });
 }
 
 #[test]

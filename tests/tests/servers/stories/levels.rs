@@ -50,7 +50,7 @@ fn assert_served(lab: &Lab, version: &str) {
 
 /// Returns the servers that have the present program.
 fn upgraded(lab: &Lab) -> Vec<&str> {
-    let is_upgraded = |it: &&Server| it.output("baton level highest") == "6";
+    let is_upgraded = |it: &&Server| it.output("baton level highest") == "7";
     lab.servers().iter().filter(is_upgraded).map(|it| it.name.as_str()).collect()
 }
 
@@ -79,7 +79,7 @@ fn assert_history(lab: &Lab, audit: &Value) {
         wait("the same audit log", || {
             (json(server, "audit") == json(&lab["web1"], "audit")).then_some(())
         });
-        assert_eq!(json(server, "level")["mesh"], 6);
+        assert_eq!(json(server, "level")["mesh"], 7);
         let rollouts = json(server, "rollout list -g web");
         let versions: Vec<_> =
             rollouts.as_array().unwrap().iter().map(|it| it["version"].as_str().unwrap()).collect();
@@ -113,7 +113,7 @@ fn five_servers_go_to_the_new_package_back_and_to_its_level_without_a_failed_req
     let refusal = web.shell("baton upgrade old.deb").code(2).stderr;
     assert!(refusal.contains("too old"), "{refusal}");
     follower.output("apt-get install --yes --reinstall --allow-downgrades ./old.deb");
-    follower.wait_for("journalctl -u baton | grep -q 'format version 6'");
+    follower.wait_for("journalctl -u baton | grep -q 'format version 7'");
     // With a disk from before the rise, the old daemon starts.
     follower.output("systemctl stop baton && mv /var/lib/baton/state.redb risen && cp -a state.redb /var/lib/baton && systemctl start baton");
     web.wait_for(&format!("baton status | grep -q 'the upgrade is needed on {}'", follower.name));

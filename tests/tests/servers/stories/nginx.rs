@@ -40,7 +40,7 @@ fn the_setup_of_the_readme_is_upgraded_and_taken_back_without_a_failed_request()
 
     let users = Client::browse((lb1.address, 80).into(), 30);
     for (package, program, version) in
-        [(&new, env!("CARGO_PKG_VERSION"), "v2"), (&old, "0.5.0", "v3")]
+        [(&new, env!("CARGO_PKG_VERSION"), "v2"), (&old, "0.6.0", "v3")]
     {
         laptop.copy_file(package, "/srv/baton.deb");
         laptop.output("chmod a+r /srv/baton.deb");
@@ -61,7 +61,7 @@ fn the_setup_of_the_readme_is_upgraded_and_taken_back_without_a_failed_request()
 #[test]
 fn the_command_that_status_names_updates_the_sites_of_0_5_0_and_keeps_own_lines() {
     let Some(lab) = Lab::start_with(System::Applications, ["web1", "lb1", LAPTOP]) else { return };
-    let (old, web1, lb1) = (released::package(), &lab["web1"], &lab["lb1"]);
+    let (old, web1, lb1) = (released::package_of(released::FIFTH), &lab["web1"], &lab["lb1"]);
     [web1, lb1].into_iter().for_each(|server| server.install_package(&old));
     let laptop = lab.set_up_laptop(&old);
     name_sites(&lab);

@@ -131,13 +131,13 @@ fn a_site_keeps_its_data_through_an_upgrade_a_downgrade_the_new_level_and_the_en
 }
 
 #[test]
-fn the_data_of_a_container_from_the_last_released_package_outlives_an_update() {
+fn the_data_of_a_container_from_0_5_0_outlives_an_update() {
     let (package, names) = (debian_package(), ["web1", "web2"]);
     let Some(lab) = Lab::start(names) else { return };
     // Each server is a mesh of its own, with one of the engines.
     for (server, engine) in lab.servers().iter().zip(["docker", "podman"]) {
         server.copy_file(&package, "/root/new.deb");
-        server.install_package(&released::package());
+        server.install_package(&released::package_of(released::FIFTH));
         let shop = volumes::Shop::found(server, engine);
         shop.deploy("v1");
         shop.write("data");
