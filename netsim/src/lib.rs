@@ -88,6 +88,7 @@ pub fn options_for(mutant: Mutant) -> Options {
         Mutant::ReleaseFailureShared => return scenario!("release-hangs.toml"),
         Mutant::RollbackWaitsForDead => return scenario!("rollback-past-the-dead.toml"),
         Mutant::MovingServerCounted => return scenario!("database-down-with-two-servers.toml"),
+        Mutant::LastServerLeaves => return scenario!("slow-last-server.toml"),
         Mutant::RollbackReversed => return scenario!("rollback-twice.toml"),
         Mutant::KeyPassesAnything => return scenario!("impatient-key.toml"),
         Mutant::DowntimeAssumed => return scenario!("hotfix.toml"),
@@ -125,7 +126,7 @@ pub fn options_for(mutant: Mutant) -> Options {
 }
 
 /// Deliberate mistakes that the simulator must catch.
-pub const MUTANTS: [Mutant; 108] = [
+pub const MUTANTS: [Mutant; 109] = [
     Mutant::PermitExpires,
     Mutant::SkippedSync,
     Mutant::SendBeforePersist,
@@ -211,6 +212,7 @@ pub const MUTANTS: [Mutant; 108] = [
     Mutant::ShutdownBlamed,
     Mutant::WatchSkipped,
     Mutant::MovingServerCounted,
+    Mutant::LastServerLeaves,
     Mutant::GroupsCoupled,
     Mutant::SwitchOfProcess,
     Mutant::FilesDrained,

@@ -146,6 +146,8 @@ pub enum Mutant {
     SharedFailureTakesOut,
     /// The last serving server leaves the balancer for a failed probe while the others are being restarted.
     MovingServerCounted,
+    /// A server leaves the balancer for a failed probe although no other server has users.
+    LastServerLeaves,
     /// A failure counts as shared although only the servers with the new release have it.
     ReleaseFailureShared,
     /// A service that has never got ready gets users in a shared failure.

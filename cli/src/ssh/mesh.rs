@@ -151,6 +151,8 @@ pub enum Step {
     Document(GroupName),
     /// Gives the effect of another one.
     Preview(Box<DocumentRequest>),
+    /// Gives the effect of a group's settings on its servers.
+    Effects(GroupName),
 }
 
 impl Step {
@@ -183,6 +185,7 @@ impl Step {
                 json!(Vec::from_iter(sockets.iter().map(|socket| socket.local.port())))
             }
             Self::Document(group) => json!(caller.client.document(&group).await?),
+            Self::Effects(group) => json!(caller.client.effects(&group).await?),
             Self::Preview(request) => {
                 let request = DocumentRequest { person: person(), ..*request };
                 json!(caller.client.replace_document(&request.document.name, &request).await?)

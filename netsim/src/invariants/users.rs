@@ -1,4 +1,4 @@
-//! Rules that are judged by what the users get: Visit, Real site, Error guard, Routes, Control, Shared failure, the progress of the Way back, and All is well.
+//! Rules that are judged by what the users get: Visit, Real site, Error guard, Routes, Control, Shared failure, Last server, the progress of the Way back, and All is well.
 //!
 //! Each forbids a state to last. They hold only while the mesh is able to see and to act.
 
@@ -31,7 +31,7 @@ const REQUESTS_MIN: usize = 100;
 /// Forbidden state: its description, the seconds for which it is tolerated, and the function that finds it.
 type Rule = (&'static str, u64, fn(&World, &Group) -> bool);
 
-const RULES: [Rule; 13] = [
+const RULES: [Rule; 14] = [
     (
         "rule Routes: a rollout is done although its release fails a frequent route",
         0,
@@ -77,6 +77,11 @@ const RULES: [Rule; 13] = [
         "rule Shared failure: a server that hangs on a new release stays in the balancer",
         8,
         keeps_in_for_release,
+    ),
+    (
+        "rule Last server: the balancer is empty although a server takes connections",
+        15,
+        empties_balancer,
     ),
     ("rule Way back: no server goes back although several serve", 30, way_back::is_stuck),
     (
@@ -259,7 +264,22 @@ fn keeps_in_for_release(world: &World, group: &Group) -> bool {
     let is_kept = |it: &SimulatedHost| {
         it.service.listens() && !it.service.is_ready() && it.service.answer == AgentAnswer::Up
     };
-    behaves(world, group, ReleaseBehavior::Hangs) && world.hosts.iter().any(is_kept)
+    behaves(world, group, ReleaseBehavior::Hangs)
+        && world.hosts.iter().any(is_kept)
+        && world.hosts.iter().any(|host| host.service.serves())
+}
+
+fn empties_balancer(world: &World, group: &Group) -> bool {
+    let is_in = |service: &Service| service.listens() && service.answer == AgentAnswer::Up;
+    let could_stay = |host: &SimulatedHost| {
+        host.daemon.is_some()
+            && group.counts(host.config.node)
+            && host.service.listens()
+            && !host.service.is_ready()
+            && super::site::service_permit(&world.judge.newest, host.config.node).is_none()
+    };
+    !world.hosts.iter().any(|host| host.slots().any(|slot| is_in(host.instance(slot))))
+        && world.hosts.iter().any(could_stay)
 }
 
 /// `baton status` says "All is well" only if `Evidence::trouble` finds none.

@@ -62,6 +62,7 @@ fn mistakes_that_only_a_scenario_shows_break_their_own_rule() {
         (Mutant::SharedErrorsBlamed, "a good release is taken back"),
         (Mutant::AlarmLeftOut, "rule All is well"),
         (Mutant::SharedFailureTakesOut, "because the database is down"),
+        (Mutant::LastServerLeaves, "rule Last server"),
         (Mutant::UnreadyKeptIn, "has never been ready"),
         (Mutant::ReleaseFailureShared, "hangs on a new release"),
         (Mutant::RollbackWaitsForDead, "no server goes back"),

@@ -200,6 +200,7 @@ fn seeds_to_catch(mutant: Mutant) -> u64 {
         | Mutant::AlarmLeftOut
         | Mutant::WatchSkipped
         | Mutant::MovingServerCounted
+        | Mutant::LastServerLeaves
         | Mutant::GroupsCoupled
         | Mutant::SwitchOfProcess
         | Mutant::FilesDrained

@@ -58,6 +58,7 @@ commands! {
     roll_back(group) => "baton rollback -g {group}",
     scrub() => "baton release scrub",
     second_port(group, port) => "baton group set {group} --second-port {port}",
+    separate_files(group) => "baton group set {group} --separate-files",
     server_off(server) => "baton server off {server}",
     show_rollout(group) => "baton rollout show -g {group}",
     unadopt(group) => "baton unadopt -g {group}",

@@ -170,6 +170,9 @@ pub struct Effects {
     /// Names of the group's variables that override one in the `baton.toml` of the release in service.
     #[serde(default)]
     pub overriding: BTreeSet<String>,
+    /// Paths of `persist` at which the group's only server has data on its own disk, unless separate files are intended.
+    #[serde(default)]
+    pub local_data: Vec<String>,
 }
 
 /// Environment variable of a group.

@@ -50,10 +50,9 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path, will_bu
     let hidden = persist::hidden(&settings.unit, contents.files.into_iter());
     if !hidden.is_empty() {
         caller.console.warn(&format!(
-            "warning: `persist` hides these files of the release, which this server lacks: {}. Copy them below {} on \
-             each server, or move them in your sources",
+            "warning: `persist` hides these files of the release, which this server lacks: {}. {}",
             named(&hidden),
-            settings.unit.directory.display()
+            persist::how_to_unhide(group, &settings, &hidden)
         ));
     }
 }

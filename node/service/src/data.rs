@@ -7,7 +7,7 @@ use baton_protocol::slot::Slot;
 
 use super::container::stray::Containers;
 use super::container::{User, rescue, volumes};
-use super::directory::Directory;
+use super::directory::{Directory, persist};
 use super::home;
 use super::launch::{Launch, Launcher};
 use super::supervisor::blocking;
@@ -63,9 +63,43 @@ impl Launcher {
         )
     }
 
-    /// Notes what the volumes will keep from the service. Must be called before the group's link points at the release.
+    /// Notes the changes of a release that `persist` keeps from the service.
+    async fn note_hidden_changes(&self, launch: &Launch) {
+        if self.config.unit.persist.is_empty() {
+            return;
+        }
+        let (launcher, launch) = (self.clone(), launch.clone());
+        let compared = blocking(move || {
+            let Self { store, group, config, .. } = &launcher;
+            let current = store.current(group.as_str()).map_err(|error| error.to_string())?;
+            let Some(old) = current.filter(|old| *old != launch.release) else { return Ok(None) };
+            let manifest = |release| store.manifest(release).map_err(|error| error.to_string());
+            let hidden = persist::hidden_changes(
+                &config.unit,
+                [&*manifest(old)?, &*manifest(launch.release)?],
+                &launch.tree,
+            );
+            Ok((!hidden.is_empty()).then(|| {
+                format!(
+                    "`persist` hides files that this release has changed: {}. The service sees the old ones. {}",
+                    named(&hidden),
+                    persist::how_to_unhide(group, config, &hidden)
+                )
+            }))
+        });
+        match compared.await {
+            Ok(note) => note.into_iter().for_each(|note| self.notes.add(note)),
+            Err(error) => self
+                .notes
+                .add(format!("`persist` may hide files that this release has changed: {error}")),
+        }
+    }
+
+    /// Notes what the volumes or `persist` will keep from the service. Must be called before the group's link points at the release.
     pub(crate) async fn note_surprises(&self, launch: &Launch) {
-        let Some(container) = launch.container.clone() else { return };
+        let Some(container) = launch.container.clone() else {
+            return self.note_hidden_changes(launch).await;
+        };
         if !container.volumes.unkept.is_empty() {
             self.notes.add(format!(
                 "each start loses {}, because a container keeps only directories. A name with an ending counts as a file, unless the image \
@@ -142,6 +176,18 @@ async fn in_containers(config: &GroupConfig) -> Vec<String> {
     places
         .await
         .unwrap_or_else(|why: String| vec![format!("the containers, which cannot be read: {why}")])
+}
+
+/// Returns whether a volume that baton has made for a group holds files. An engine that does not answer may have some.
+pub async fn volumes_have_data(group: &GroupName, config: &GroupConfig) -> bool {
+    let Some(container) = &config.container else { return false };
+    let listed =
+        container.engine.ask(&["volume", "ls", "--format={{.Name}} {{.Mountpoint}}"]).await;
+    let Ok(listed) = listed else { return true };
+    let mut all = listed.lines().filter_map(|line| line.split_once(' '));
+    all.any(|(name, place)| {
+        name.starts_with(&volumes::prefix(group)) && super::storage::has_user_data(Path::new(place))
+    })
 }
 
 async fn in_volumes(group: &GroupName, config: &ContainerConfig) -> Vec<String> {

@@ -13,11 +13,20 @@ use baton_host::config::GroupConfig;
 /// Numbers of NFS, CIFS, SMB 2, Ceph and FUSE in statfs(2).
 const REMOTE: [i128; 5] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x6573_5546];
 
+/// Beginning of the name of each marker.
+const MARKER_PREFIX: &str = ".baton-shared-";
+
+/// Files that projects bring along to keep or protect an empty directory.
+const PLACEHOLDERS: [&str; 4] = [".gitignore", ".gitkeep", ".keep", ".htaccess"];
+
+/// Entries that the search for data reads. A larger tree counts as data.
+const ENTRIES_MAX: usize = 10_000;
+
 /// Number of one check. Each marker has a new name, because NFS remembers the names that it has not found.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Marker(pub u64);
 
-/// Directory in which a service keeps files of its users.
+/// Path at which a service keeps files of its users.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Kept {
     /// Path as `persist` names it.
@@ -31,52 +40,122 @@ pub struct Kept {
     pub is_remote: bool,
     /// Whether the marker is there.
     pub has_marker: bool,
+    /// Whether it holds anything that users would miss. Only a look at [`Paths::All`] finds that out.
+    #[serde(default)]
+    pub has_data: bool,
 }
 
-/// Returns each directory with its place for people, and with the place at which it is now.
-fn directories(config: &GroupConfig) -> Vec<(PathBuf, Option<(PathBuf, PathBuf)>)> {
+/// Paths of `persist` that a check is about.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Paths {
+    /// The directories alone.
+    #[default]
+    Directories,
+    /// Single files too, whose marker lies beside them.
+    All,
+}
+
+/// Path of `persist` outside of a container engine's volumes.
+struct Location {
+    /// Path as an admin knows it.
+    shown: PathBuf,
+    /// Path at which the data is.
+    real: PathBuf,
+    /// Directory that gets the marker.
+    marked: PathBuf,
+}
+
+fn locations(config: &GroupConfig, paths: Paths) -> Vec<(PathBuf, Option<Location>)> {
     let is_named_like_file =
-        |path: &Path| path.file_name().is_some_and(|it| it.to_string_lossy().contains('.'));
+        |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().contains('.'));
     if let Some(container) = &config.container {
         let mounted = |path: &PathBuf| {
-            let mut volumes = container.volumes.iter().map(|it| it.split(':').map(PathBuf::from));
+            let mut volumes =
+                container.volumes.iter().map(|volume| volume.split(':').map(PathBuf::from));
             volumes.find_map(|mut parts| {
                 let (source, target) = (parts.next()?, parts.next()?);
-                (target.ends_with(path) && source.is_absolute()).then(|| (source.clone(), source))
+                (target.ends_with(path) && source.is_absolute()).then(|| Location {
+                    shown: source.clone(),
+                    real: source.clone(),
+                    marked: source,
+                })
             })
         };
-        let paths = config.group_persist.iter().filter(|it| !is_named_like_file(it));
-        return paths.map(|it| (it.clone(), mounted(it))).collect();
+        let paths = config.group_persist.iter().filter(|path| !is_named_like_file(path));
+        return paths.map(|path| (path.clone(), mounted(path))).collect();
     }
     let own = Directory::new(&config.unit.directory, &config.unit.persist).own();
-    let places = config.unit.persist.iter().filter_map(|path| {
+    let found = config.unit.persist.iter().filter_map(|path| {
         let real = own.join(path);
-        let is_directory =
-            real.metadata().map_or_else(|_| !is_named_like_file(path), |it| it.is_dir());
-        is_directory.then(|| (path.clone(), Some((config.unit.directory.join(path), real))))
+        let marked = match real
+            .metadata()
+            .map_or_else(|_| !is_named_like_file(path), |found| found.is_dir())
+        {
+            true => real.clone(),
+            false if paths == Paths::All => {
+                real.canonicalize().unwrap_or_else(|_| real.clone()).parent()?.to_owned()
+            }
+            false => return None,
+        };
+        Some((
+            path.clone(),
+            Some(Location { shown: config.unit.directory.join(path), real, marked }),
+        ))
     });
-    places.collect()
+    found.collect()
+}
+
+/// Returns whether `path` is a file with content, or has any file below it besides placeholders. Blocks.
+pub(crate) fn has_user_data(path: &Path) -> bool {
+    if let Ok(file) = path.metadata()
+        && !file.is_dir()
+    {
+        return file.len() > 0;
+    }
+    let (mut pending, mut seen) = (vec![path.to_owned()], 0);
+    while let Some(directory) = pending.pop() {
+        for entry in directory.read_dir().into_iter().flatten().flatten() {
+            seen += 1;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            let is_placeholder =
+                PLACEHOLDERS.contains(&name.as_str()) || name.starts_with(MARKER_PREFIX);
+            if seen > ENTRIES_MAX || !(is_directory || is_placeholder) {
+                return true;
+            }
+            pending.extend(is_directory.then(|| entry.path()));
+        }
+    }
+    false
 }
 
 impl Marker {
     fn name(self) -> String {
-        format!(".baton-shared-{:016x}", self.0)
+        format!("{MARKER_PREFIX}{:016x}", self.0)
     }
 
-    /// Looks at the directories of a group. Blocks.
-    pub fn look(self, config: &GroupConfig) -> Vec<Kept> {
-        let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
-        let kept = directories(config).into_iter().map(|(path, places)| {
-            let (place, real) = places.unzip();
-            let is_mounted = real
-                .as_deref()
-                .and_then(device)
-                .is_some_and(|it| Some(it) != device(Path::new("/")));
-            let system = real.as_ref().and_then(|real| rustix::fs::statfs(real).ok());
+    /// Looks at the paths of a group. Blocks.
+    pub fn look(self, config: &GroupConfig, paths: Paths) -> Vec<Kept> {
+        let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+        let kept = locations(config, paths).into_iter().map(|(path, location)| {
+            let real = location.as_ref().map(|location| location.real.as_path());
+            let is_mounted =
+                real.and_then(device).is_some_and(|own| Some(own) != device(Path::new("/")));
+            let system = real.and_then(|real| rustix::fs::statfs(real).ok());
             let is_remote =
                 system.is_some_and(|system| REMOTE.contains(&i128::from(system.f_type)));
-            let has_marker = real.is_some_and(|it| it.join(self.name()).symlink_metadata().is_ok());
-            Kept { path, place, is_mounted, is_remote, has_marker }
+            let has_marker = location.as_ref().is_some_and(|location| {
+                location.marked.join(self.name()).symlink_metadata().is_ok()
+            });
+            let has_data = paths == Paths::All && real.is_some_and(has_user_data);
+            Kept {
+                path,
+                place: location.map(|location| location.shown),
+                is_mounted,
+                is_remote,
+                has_marker,
+                has_data,
+            }
         });
         kept.collect()
     }
@@ -93,8 +172,8 @@ impl Marker {
 
     /// NFS gives root no rights by default, and the owner of a directory can put links into it.
     fn run_as_owner(self, words: &[&str], config: &GroupConfig, path: &Path) {
-        let found = directories(config).into_iter().find(|(it, _)| it == path);
-        let Some((_, real)) = found.and_then(|(_, places)| places) else { return };
+        let found = locations(config, Paths::All).into_iter().find(|(kept, _)| kept == path);
+        let Some(real) = found.and_then(|(_, location)| Some(location?.marked)) else { return };
         let (Ok(owner), Some((program, options))) = (real.metadata(), words.split_first()) else {
             return;
         };
@@ -103,5 +182,26 @@ impl Marker {
         if let Err(error) = command.stdin(Stdio::null()).stderr(Stdio::null()).status() {
             tracing::warn!(%error, directory = %real.display(), "cannot check whether other servers share a directory");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholders_and_empty_directories_are_no_data() {
+        let top = tempfile::tempdir().unwrap();
+        let (uploads, database) = (top.path().join("uploads"), top.path().join("site.db"));
+        std::fs::create_dir_all(uploads.join("2027/01")).unwrap();
+        std::fs::write(uploads.join(".gitignore"), "*").unwrap();
+        std::fs::write(&database, "").unwrap();
+        assert_eq!(
+            [&uploads, &database, &top.path().join("missing")].map(|path| has_user_data(path)),
+            [false; 3]
+        );
+        std::fs::write(uploads.join("2027/01/photo.jpg"), "").unwrap();
+        std::fs::write(&database, "rows").unwrap();
+        assert_eq!([&uploads, &database].map(|path| has_user_data(path)), [true; 2]);
     }
 }

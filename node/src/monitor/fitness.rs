@@ -27,6 +27,8 @@ struct Known {
     wishes: Wishes,
     release: Option<ReleaseId>,
     servers: Vec<(NodeId, String)>,
+    /// Server in service, if there is just one and a further one would need its files.
+    only_server: Option<NodeId>,
 }
 
 /// Answers by the names of their servers. One that is silent, or has an older baton, says nothing.
@@ -37,7 +39,12 @@ impl Known {
         let known = node.look(move |this, _| {
             let (fleet, group) = (this.fleet(), this.fleet().groups().get(&name)?);
             let servers = group.members.keys().map(|id| (*id, fleet.called(*id))).collect();
+            let only_server = group
+                .counted()
+                .next()
+                .filter(|_| group.counted().count() == 1 && group.may_share_storage());
             Some(Self {
+                only_server,
                 name,
                 level: fleet.level(),
                 wishes: Wishes::of(group),
@@ -112,7 +119,13 @@ pub(crate) async fn effects(node: &NodeHandle, group: &GroupName) -> Option<Effe
             false => known.unshared(node).await.in_words(group),
         }
     };
-    let (answers, unshared) = tokio::join!(known.ask(node, |_| true), unshared);
+    let local_data = async {
+        let found = storage::with_data(node, group, known.only_server?).await?;
+        let local = found.into_iter().filter(|kept| !kept.is_remote);
+        Some(local.map(|kept| kept.path.display().to_string()).collect())
+    };
+    let (answers, unshared, local_data) =
+        tokio::join!(known.ask(node, |_| true), unshared, local_data);
     let (needs, store, release) = (Needs::default(), node.store(), known.release);
     let read = tokio::task::spawn_blocking(move || {
         Some(Uses::of(store.manifest(release?).ok()?.service()?))
@@ -139,6 +152,7 @@ pub(crate) async fn effects(node: &NodeHandle, group: &GroupName) -> Option<Effe
         unshared,
         other_data,
         overriding,
+        local_data: local_data.unwrap_or_default(),
     })
 }
 

@@ -6,6 +6,7 @@ use baton_host::line_files;
 use baton_protocol::fleet::settings::lines::Lines;
 use baton_protocol::fleet::settings::newcomers::{Lack, Parity, ParityReport};
 use baton_protocol::id::NodeId;
+use baton_protocol::level::Level;
 use baton_protocol::node::{Node, Operation};
 
 use super::storage;
@@ -25,6 +26,7 @@ struct Comparison {
     /// Lines that this server must have; `None` if it cannot read them.
     lines: Option<Lines>,
     others: Vec<NodeId>,
+    level: Level,
 }
 
 /// Keeps the log up to date, until the node ends.
@@ -71,6 +73,7 @@ impl Comparison {
                     this.lines(name).map(|lines| lines.only(&parts))
                 },
                 others,
+                level: fleet.level(),
             })
         });
         due.collect()
@@ -91,9 +94,19 @@ impl Comparison {
         if self.others.is_empty() {
             return Some(Parity::Equal);
         }
-        // The silence of the others ends no lack that is known.
-        let waits = is_early || matches!(self.known.parity, Parity::Lacks(Lack::Storage(_)));
-        let found = storage::compare(node, &self.known.group, self.known.node, &self.others).await;
+        // The silence of the others ends no lack that is known. For files, the leader ends it once no other server serves.
+        let waits = is_early
+            || matches!(self.known.parity, Parity::Lacks(Lack::Storage(_) | Lack::Files(_)));
+        let (group, new) = (&self.known.group, self.known.node);
+        let found = match (
+            storage::compare(node, group, new, &self.others).await,
+            self.others.as_slice(),
+        ) {
+            (None | Some(Parity::Equal), [only]) if self.level >= Level::SEVENTH => {
+                storage::compare_with_only(node, group, new, *only).await
+            }
+            (found, _) => found,
+        };
         found.or((!waits).then_some(Parity::Equal))
     }
 }

@@ -9,6 +9,7 @@ use baton_protocol::fleet::settings::newcomers::{Lack, Parity};
 use baton_protocol::id::{GroupName, NodeId};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::driver::{NodeHandle, QueryReply};
@@ -16,7 +17,8 @@ use crate::monitor::query::Query;
 use baton_api::text::named;
 use baton_api::wall_clock::since_1970;
 use baton_host::config::Config;
-use baton_service::storage::{Kept, Marker};
+use baton_service::data::volumes_have_data;
+use baton_service::storage::{Kept, Marker, Paths};
 
 /// Questions that a server works on at once. Storage that hangs holds up these alone.
 pub(super) const CHECKS_MAX: usize = 64;
@@ -33,6 +35,8 @@ pub(crate) struct Question {
     storage_of: GroupName,
     marker: Marker,
     step: Step,
+    #[serde(default)]
+    paths: Paths,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -45,11 +49,11 @@ enum Step {
 impl Question {
     fn about(group: &GroupName) -> Self {
         let marker = Marker(u64::try_from(since_1970().as_nanos()).unwrap_or_default());
-        Self { storage_of: group.clone(), marker, step: Step::Look }
+        Self { storage_of: group.clone(), marker, step: Step::Look, paths: Paths::Directories }
     }
 
     pub(super) fn answer(self, config: &Config, checks: &Arc<Semaphore>) -> QueryReply {
-        let Self { storage_of, marker, step } = self;
+        let Self { storage_of, marker, step, paths } = self;
         let (Ok(place), Some(settings)) =
             (Arc::clone(checks).try_acquire_owned(), config.groups.get(&storage_of).cloned())
         else {
@@ -62,7 +66,16 @@ impl Question {
                 Step::Look => {}
                 Step::Remove(path) => marker.remove(&settings, path),
             }
-            let _ = answer.send(serde_json::to_vec(&marker.look(&settings)).unwrap_or_default());
+            let mut found = marker.look(&settings, paths);
+            if paths == Paths::All && found.iter().any(|kept| kept.place.is_none()) {
+                let has_data =
+                    Handle::current().block_on(volumes_have_data(&storage_of, &settings));
+                found
+                    .iter_mut()
+                    .filter(|kept| kept.place.is_none())
+                    .for_each(|kept| kept.has_data = has_data);
+            }
+            let _ = answer.send(serde_json::to_vec(&found).unwrap_or_default());
             if let Step::Put(path) = step {
                 std::thread::sleep(MARKED_FOR);
                 marker.remove(&settings, &path);
@@ -209,6 +222,47 @@ pub(super) async fn compare(
         is_certain &= sharing > 0 && seen.len() >= enough;
     }
     is_certain.then_some(Parity::Equal)
+}
+
+/// Returns the paths of `persist` at which a server has data; `None` if it does not answer.
+pub(super) async fn with_data(
+    node: &NodeHandle,
+    group: &GroupName,
+    server: NodeId,
+) -> Option<Vec<Kept>> {
+    let question = Question { paths: Paths::All, ..Question::about(group) };
+    let mut found = question.ask(node, server, Step::Look).await?;
+    found.retain(|kept| kept.has_data);
+    Some(found)
+}
+
+/// Finds out whether a `new` server sees all data of the `only` one in service; `None` if the answers do not tell.
+pub(super) async fn compare_with_only(
+    node: &NodeHandle,
+    group: &GroupName,
+    new: NodeId,
+    only: NodeId,
+) -> Option<Parity> {
+    let question = Question { paths: Paths::All, ..Question::about(group) };
+    let own = async |path: &Path| {
+        let all = question.ask(node, new, Step::Look).await?;
+        Some(all.into_iter().find(|kept| kept.path == path))
+    };
+    for theirs in with_data(node, group, only).await? {
+        let mut seen = own(&theirs.path).await?;
+        // Either server may export its directory, and the other one has then mounted it.
+        if theirs.is_mounted || seen.as_ref().is_some_and(|kept| kept.is_mounted) {
+            question.ask(node, only, Step::Put(theirs.path.clone())).await?;
+            let marked = own(&theirs.path).await;
+            question.ask(node, only, Step::Remove(theirs.path.clone())).await;
+            seen = marked?;
+        }
+        if !seen.as_ref().is_some_and(|kept| kept.has_marker) {
+            let place = seen.and_then(|kept| kept.place).or(theirs.place).unwrap_or(theirs.path);
+            return Some(Parity::Lacks(Lack::Files(place.display().to_string())));
+        }
+    }
+    Some(Parity::Equal)
 }
 
 impl Findings {

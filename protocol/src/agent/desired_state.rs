@@ -131,6 +131,7 @@ impl DesiredState {
             min_healthy: fleet.min_healthy(group),
             goes_back: fleet.is_on_way_back(group),
             shares_failures: fleet.level() >= Level::FOURTH && group.members.len() > 1,
+            is_last: is_last(fleet, group, node),
             attempt: group.active().map(|active| (active.id, active.resumed)),
             held: held.map(|(permit, step)| held_permit(group, permit, step)),
             watched: group.is_watched(),
@@ -179,6 +180,21 @@ impl DesiredState {
         let history = service.map(|service| (name.clone(), History::of(group, service)));
         self.histories.extend(history);
     }
+}
+
+/// Returns whether all other members are new, absent or in maintenance (rule Last server of `docs/safety.md`).
+fn is_last(fleet: &Fleet, group: &Group, node: NodeId) -> bool {
+    let may_serve = |(other, member): (&NodeId, &GroupMember)| {
+        *other != node
+            && matches!(member.standing, Standing::Counted | Standing::Quarantined)
+            && !fleet
+                .permits_of(*other)
+                .any(|permit| permit.maintenance().is_some() && permit.has_begun())
+    };
+    fleet.level() >= Level::FOURTH
+        && group.present().any(|present| present == node)
+        && !group.members.iter().any(may_serve)
+        && !mutant::active(Mutant::LastServerLeaves)
 }
 
 /// Returns the weight of the visit. The permit of an aborted rollout keeps its rule, so that an abort lets no failed instance in.

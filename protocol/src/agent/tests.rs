@@ -1,5 +1,6 @@
 mod drain;
 mod holder;
+mod last_server;
 mod maintenance;
 mod permits;
 mod releases;
@@ -75,6 +76,7 @@ fn desired(groups: &[GroupName]) -> Input {
         upcoming: None,
         goes_back: false,
         shares_failures: false,
+        is_last: false,
         visit: Default::default(),
         site: None,
     };
@@ -201,6 +203,7 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         upcoming: None,
         goes_back: false,
         shares_failures: false,
+        is_last: false,
         visit: Default::default(),
         site: None,
     };

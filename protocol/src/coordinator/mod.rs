@@ -129,6 +129,8 @@ pub struct Coordinator {
     told: BTreeMap<(NodeId, GroupName), (Option<PermitId>, TrafficUpdate)>,
     /// Last word on a shared failure for each failing service, and its round.
     words: BTreeMap<(NodeId, GroupName), (bool, Round)>,
+    /// Groups with a new server that waits for their files, and since when no other one serves.
+    unserved_since: BTreeMap<GroupName, Instant>,
     checkup_at: Instant,
     /// Members that have left, and since when that is known here.
     left: BTreeMap<NodeId, Instant>,
@@ -160,6 +162,7 @@ impl Coordinator {
             is_maintenance_next: true,
             told: BTreeMap::new(),
             words: BTreeMap::new(),
+            unserved_since: BTreeMap::new(),
             checkup_at: now,
             left: BTreeMap::new(),
             voters: VoterManager::new(now),

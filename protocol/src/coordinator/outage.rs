@@ -1,4 +1,4 @@
-//! Failed probes in a group, and whether its servers share the failure (rule Shared failure of `docs/safety.md`).
+//! Failed probes in a group, and whether the failing servers stay in the balancers (rules Shared failure and Last server of `docs/safety.md`).
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +24,8 @@ pub struct Outage {
     pub is_shared: bool,
     /// Last time at which a failure was shared.
     pub shared_at: Option<Instant>,
+    /// Whether no other server has users, so that the running ones stay in the balancers for that reason.
+    pub is_last: bool,
 }
 
 impl Outage {
@@ -81,11 +83,16 @@ impl Outage {
 
     /// Returns whether a server stays in the balancers although it fails its probe.
     pub fn keeps_in(&self, node: NodeId) -> bool {
-        self.is_shared && self.running.contains(&node)
+        self.keeps_running() && self.running.contains(&node)
+    }
+
+    /// Returns whether the servers that fail their probe and take connections stay in the balancers.
+    pub fn keeps_running(&self) -> bool {
+        self.is_shared || self.is_last
     }
 }
 
-fn passes(service: &ServiceReport) -> bool {
+pub(super) fn passes(service: &ServiceReport) -> bool {
     matches!(
         service.condition,
         Condition::Available | Condition::Settling | Condition::AwaitsBalancer

@@ -5,16 +5,17 @@ use serde::{Deserialize, Serialize};
 
 use super::errors::history::{CounterId, RequestHistory, second};
 use super::evidence::Evidence;
-use super::outage::Outage;
+use super::outage::{Outage, passes};
 use super::traffic::server_name;
-use crate::agent::balancer::{BalancerStatus, Server};
+use crate::agent::balancer::{BalancerStatus, Server, Traffic};
 use crate::agent::remark::{Effect, Remark};
-use crate::agent::report::ServiceReport;
+use crate::agent::report::{Condition, ServiceReport};
 use crate::fleet::Fleet;
 use crate::fleet::group::{Group, Ports, Standing};
 use crate::fleet::rollout::Rollout;
 use crate::fleet::rollout::RolloutPhase;
 use crate::id::{GroupName, NodeId};
+use crate::mutant::{self, Mutant};
 use crate::time::Instant;
 
 /// Reason why baton must not say that all is well with a group (rule All is well of `docs/safety.md`).
@@ -65,6 +66,7 @@ impl Evidence {
     }
 
     /// Whether a repair of the service takes nothing away that works: it serves nobody, or is kept in despite its probe.
+    /// The last server still has all users, so it goes only for a rollback, with consent, or if its group has no other.
     pub fn is_repairable(
         &self,
         now: Instant,
@@ -72,8 +74,49 @@ impl Evidence {
         name: &GroupName,
         node: NodeId,
     ) -> bool {
+        let may_lose_last = fleet.groups().get(name).is_some_and(|group| {
+            fleet.is_on_way_back(group)
+                || group.has_consent(fleet.level())
+                || group.counted().count() == 1
+        });
         self.serves_nobody(now, fleet, name, node)
-            || self.outage(name).is_some_and(|it| it.keeps_in(node))
+            || self
+                .outage(name)
+                .is_some_and(|outage| outage.keeps_in(node) && (outage.is_shared || may_lose_last))
+    }
+
+    /// Whether a server passes its probe and is not held out of the balancers. For a silent server, the balancers tell.
+    pub(super) fn serves_well(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        node: NodeId,
+    ) -> bool {
+        let update = self.traffic(now, fleet, name, node);
+        match self.service(now, fleet, name, node) {
+            Some(service) => passes(service) && !update.is_some_and(|update| update.is_cut_off()),
+            None => update.is_some_and(|update| {
+                update
+                    .traffic
+                    .iter()
+                    .any(|slot| matches!(slot, Traffic::Everywhere | Traffic::Somewhere))
+            }),
+        }
+    }
+
+    /// Whether a rollout is restarting the service, and nothing has failed so far.
+    pub(super) fn is_restarting(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        name: &GroupName,
+        node: NodeId,
+    ) -> bool {
+        let step = fleet.permit_in(name, node).and_then(|permit| permit.step());
+        let condition = self.service(now, fleet, name, node).map(|service| &service.condition);
+        step.is_some_and(|step| step.failure.is_none())
+            && matches!(condition, Some(Condition::Moving { .. }))
     }
 
     /// Whether a balancer of the group asks the service itself, so that baton cannot keep a failing server in it.
@@ -185,6 +228,10 @@ impl Evidence {
             let services: Vec<_> =
                 reports.filter_map(|(node, it)| Some((node, it?.services.get(name)?))).collect();
             outage.follow(now, group, &services, self.has_listened(now));
+            outage.is_last = !outage.running.is_empty()
+                && self.has_listened(now)
+                && !group.members.keys().any(|node| self.serves_well(now, fleet, name, *node))
+                && !mutant::active(Mutant::LastServerLeaves);
             self.outages.insert(name.clone(), outage);
         }
     }

@@ -13,7 +13,7 @@ use crate::fleet::ownership::Steering;
 use crate::fleet::removed_group::GroupRemoval;
 use crate::fleet::roster::Member;
 use crate::fleet::settings::SettingsCommand;
-use crate::fleet::settings::newcomers::Parity;
+use crate::fleet::settings::newcomers::{Parity, ParityReport};
 use crate::id::{GroupName, NodeId};
 use crate::mutant::{self, Mutant};
 use crate::time::UnixTime;
@@ -86,7 +86,10 @@ impl Command {
             | Self::CatchUp(_)
             | Self::SetPresence(_)
             | Self::Depart(Departure::Complete(_))
-            | Self::Settings(SettingsCommand::Seat(_))
+            | Self::Settings(
+                SettingsCommand::Seat(_)
+                | SettingsCommand::Parity(ParityReport { parity: Parity::Needed(()), .. }),
+            )
             | Self::Job(_) => Authority::Voter,
             Self::Settings(SettingsCommand::Suspend(order)) => {
                 Authority::Operator(Some(&order.group))

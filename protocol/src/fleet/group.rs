@@ -192,6 +192,11 @@ impl Group {
         self.members.iter().filter(counted).map(|(node, _)| *node)
     }
 
+    /// Returns whether the group has a server left if `node` is quarantined.
+    pub fn can_do_without(&self, node: NodeId) -> bool {
+        self.present().any(|other| other != node)
+    }
+
     /// Returns the members that count now or will count: all except the quarantined and the absent ones.
     pub fn present(&self) -> impl Iterator<Item = NodeId> {
         let present = |(_, it): &(&NodeId, &GroupMember)| {

@@ -129,6 +129,16 @@ impl Mesh {
         mesh
     }
 
+    pub(crate) fn leave(&mut self, number: u8) {
+        self.fleet.leave_group(&self.group.clone(), node(number)).unwrap();
+    }
+
+    /// Makes a server a new member of its group.
+    pub(crate) fn rejoin(&mut self, number: u8) {
+        self.leave(number);
+        self.fleet.join_group(&self.group.clone(), node(number), Ports::default()).unwrap();
+    }
+
     pub(crate) fn admit(&mut self, number: u8) {
         self.join(number, &new_token(8, 99, ServerRights::all())).unwrap();
     }

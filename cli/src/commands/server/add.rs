@@ -6,21 +6,22 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::needs::NeedsRequest;
 use baton_api::request::ByPerson;
-use baton_api::settings::DefinitionRequest;
+use baton_api::settings::{DefinitionRequest, Effects};
 use baton_protocol::id::{GroupName, NodeName};
+use baton_protocol::level::Level;
 use baton_provision::preparation::{Blueprint, Role};
 use serde_json::json;
 
-use crate::laptop::relay::Relay;
+use crate::laptop::relay::{self, Relay};
 use crate::options::group::GroupOption;
 use crate::options::shared::Shared;
 use crate::provision::lines::LineSource;
 use crate::provision::preparation::{self, Consent, Server};
 use crate::provision::settings::{await_joined, await_serving, view_among, warn_of_effects};
-use crate::ssh::destination;
-use crate::ssh::mesh::Mesh;
+use crate::ssh::mesh::{Mesh, Step};
 use crate::ssh::setup::Servers;
-use crate::terminal::output::done;
+use crate::ssh::{destination, without_user};
+use crate::terminal::output::{done, tell_line};
 
 /// Add servers to a group, and wait until they serve.
 ///
@@ -44,9 +45,12 @@ pub struct Arguments {
     like: Option<String>,
     #[command(flatten)]
     consent: Consent,
-    /// Give the servers users although they lack the group's own lines, or storage that the others share.
+    /// Give the servers users although they lack the group's own lines, or the files of its other servers.
     #[arg(long)]
     as_is: bool,
+    /// Say that each server of the group is meant to have its own files in the paths of --persist.
+    #[arg(long)]
+    separate_files: bool,
     /// File to install there instead of this binary: a .deb, an .rpm, a .tar.gz, or a directory with them. Of several, each server gets
     /// the one for its system and CPU.
     #[arg(long, value_name = "FILE")]
@@ -58,12 +62,13 @@ pub struct Arguments {
 
 pub async fn run(
     shared: &Shared,
-    Arguments { hosts, group, like, consent, as_is, package, model_port }: Arguments,
+    Arguments { hosts, group, like, consent, as_is, separate_files, package, model_port }: Arguments,
 ) -> Outcome {
     let mesh = Mesh::of(shared)?;
     let status = mesh.status().await?;
     let group = &group.among(&status.groups)?;
-    let settings = view_among(status.groups.clone(), group)?.settings;
+    let view = view_among(status.groups.clone(), group)?;
+    let settings = view.settings.clone();
     let like = match like {
         Some(server) => Some(preparation::model(shared, group, &server).await?),
         None => None,
@@ -77,6 +82,16 @@ pub async fn run(
         )));
     }
     let nodes = mesh.nodes().await?;
+    let serves_already = |host: &String| {
+        let name = without_user(host);
+        settings.servers.contains(name) && !view.held.contains_key(name)
+    };
+    // A laptop has given the warning before it passed the command on.
+    if !separate_files && !relay::is_relayed() && !hosts.iter().all(serves_already) {
+        let holds_back =
+            !as_is && status.level.as_ref().is_some_and(|level| level.mesh >= Level::SEVENTH.0);
+        warn_of_local_data(&mesh, group, holds_back).await;
+    }
     let (members, new): (Vec<_>, Vec<_>) =
         hosts.into_iter().partition(|host| nodes.iter().any(|it| it.name == *host));
     let mut servers = members
@@ -123,7 +138,8 @@ pub async fn run(
         let names = Vec::from_iter(servers.iter().map(NodeName::as_str)).join(",");
         let words = ["server", "add", &names, "-g", group.as_str(), shared.output.option()]
             .map(str::to_owned);
-        let words = words.into_iter().chain(as_is.then(|| "--as-is".to_owned()));
+        let switches = [as_is.then_some("--as-is"), separate_files.then_some("--separate-files")];
+        let words = words.into_iter().chain(switches.into_iter().flatten().map(str::to_owned));
         return Relay::new(words.chain(port.map(|it| format!("--model-port={it}"))))
             .run(server)
             .await;
@@ -132,6 +148,7 @@ pub async fn run(
     let request = DefinitionRequest {
         servers: servers.clone(),
         port,
+        separate_files: separate_files.then_some(true),
         person: person(),
         ..Default::default()
     };
@@ -148,6 +165,24 @@ pub async fn run(
     let changed = servers.iter().any(|it| !settings.servers.contains(it.as_str()));
     done(shared.output, json!({"group": group, "servers": servers, "changed": changed}), &words?);
     Ok(Exit::Done)
+}
+
+/// Says that a further server would not have the files of the group's only one.
+async fn warn_of_local_data(mesh: &Mesh, group: &GroupName, holds_back: bool) {
+    // An older daemon has no answer. The end of the command then warns of the separate files.
+    let effects = mesh.take::<Effects>(Step::Effects(group.clone())).await.unwrap_or_default();
+    if effects.local_data.is_empty() {
+        return;
+    }
+    let consequence = match holds_back {
+        true => "A new server gets no users until it shares that storage",
+        false => "Users will miss these files on a new server, unless it shares that storage",
+    };
+    tell_line(&format!(
+        "warning: the only server of {group} has files in {}, and baton copies them to no other server. {consequence}. If each \
+         server is meant to have its own files, add --separate-files",
+        effects.local_data.join(", ")
+    ));
 }
 
 /// Refuses servers that lack what the group's release needs, before they count for the group.

@@ -57,6 +57,9 @@ pub struct GroupView {
     /// Members that count and are not proven to serve, each with the reason; known to the leader alone.
     #[serde(default)]
     pub unavailable: BTreeMap<String, String>,
+    /// Members that fail their probe and stay in the balancers, because no other server has users; known to the leader alone.
+    #[serde(default)]
+    pub kept_in: Vec<String>,
     /// State of each member that is not proven to serve; known to the leader alone.
     #[serde(default)]
     pub states: BTreeMap<String, ServiceState>,
@@ -391,6 +394,16 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             counted,
             serving: unavailable.as_ref().map(|out| counted - out.len()),
             unavailable: unavailable.unwrap_or_default(),
+            kept_in: {
+                let outage = evidence
+                    .and_then(|evidence| evidence.outage(group_name))
+                    .filter(|outage| outage.is_last);
+                outage
+                    .iter()
+                    .flat_map(|outage| &outage.running)
+                    .map(|node| fleet.called(*node))
+                    .collect()
+            },
             members: group.members.len(),
             quarantined: quarantined.map(|node| fleet.called(*node)).collect(),
             absent: group.absent().map(|node| fleet.called(node)).collect(),

@@ -15,7 +15,7 @@ use super::database::{self, is_database};
 use super::{Directory, Linking, step};
 use crate::adopted::changes::config_here;
 use baton_files::access::Access;
-use baton_host::config::UnitConfig;
+use baton_host::config::{GroupConfig, UnitConfig};
 use baton_host::store::Place;
 use baton_host::user::Owner;
 
@@ -200,6 +200,65 @@ pub fn hidden(unit: &UnitConfig, files: impl Iterator<Item = PathBuf>) -> Vec<Pa
         unit.persist.iter().any(|kept| file.starts_with(kept) && own.join(kept).exists())
     };
     files.filter(|file| covers(file) && own.join(file).symlink_metadata().is_err()).collect()
+}
+
+/// Returns the files below `persist` that the release in `tree` adds or changes, and that differ from the server's own. Blocks.
+pub(crate) fn hidden_changes(
+    unit: &UnitConfig,
+    [old, new]: [&Manifest; 2],
+    tree: &Path,
+) -> Vec<PathBuf> {
+    let own = Directory::new(&unit.directory, &unit.persist).own();
+    let is_hidden = |entry: &&ManifestEntry| {
+        let path = Path::new(entry.path.as_str());
+        matches!(entry.kind, EntryKind::File { .. })
+            && unit.persist.iter().any(|kept| path.starts_with(kept) && own.join(kept).exists())
+            && old.get(entry.path.as_str()) != Some(entry)
+            && !have_same_bytes(&own.join(path), &tree.join(path))
+    };
+    new.entries().iter().filter(is_hidden).map(|entry| PathBuf::from(entry.path.as_str())).collect()
+}
+
+/// The service may have put a link or a pipe at `own`, so only a regular file of the same size is read.
+fn have_same_bytes(own: &Path, released: &Path) -> bool {
+    let size = |path: &Path| {
+        path.symlink_metadata().ok().filter(fs::Metadata::is_file).map(|found| found.len())
+    };
+    let hash = |path: &Path| {
+        let flags = rustix::fs::OFlags::NOFOLLOW
+            | rustix::fs::OFlags::NONBLOCK
+            | rustix::fs::OFlags::CLOEXEC;
+        let file = fs::File::from(rustix::fs::open(path, flags, rustix::fs::Mode::empty()).ok()?);
+        Some(
+            blake3::Hasher::new()
+                .update_reader(io::Read::take(file, size(released)?))
+                .ok()?
+                .finalize(),
+        )
+    };
+    size(own) == size(released) && hash(own).is_some_and(|found| Some(found) == hash(released))
+}
+
+/// Says how the release's `files` below `persist` can take effect.
+pub fn how_to_unhide(group: &GroupName, config: &GroupConfig, files: &[PathBuf]) -> String {
+    let hiding =
+        config.unit.persist.iter().filter(|kept| files.iter().any(|file| file.starts_with(kept)));
+    let (of_group, of_server): (Vec<_>, Vec<_>) =
+        hiding.partition(|kept| config.group_persist.contains(kept));
+    let list = |paths: &[&PathBuf]| {
+        Vec::from_iter(paths.iter().map(|path| path.display().to_string())).join(",")
+    };
+    let steps = [
+        (!of_group.is_empty())
+            .then(|| format!("baton group set {group} --unset-persist {}", list(&of_group))),
+        (!of_server.is_empty()).then(|| {
+            format!("take {} out of `persist` in node.toml on each server", list(&of_server))
+        }),
+    ];
+    format!(
+        "If releases are to bring these files, persist only the directories with data, and then: {}. That takes effect with the next deployment, or with: baton restart -g {group}",
+        Vec::from_iter(steps.into_iter().flatten()).join(", and ")
+    )
 }
 
 /// Returns the directories of this machine that hold the data of a group's users; none if the machine is not the node with this data directory.

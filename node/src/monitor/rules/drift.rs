@@ -29,16 +29,17 @@ pub fn held(group: &str, server: &str, lack: &Lack) -> Option<Finding> {
     let fix = match lack {
         Lack::Comparison => return None,
         Lack::Lines => Fix::prepare(group).on(server).hint("to write them"),
+        Lack::Files(place) => Fix::manual(format!(
+            "move these files to shared storage, and mount it at {place} on each server; {server} then starts by itself"
+        )),
         Lack::Storage(_) => Fix::manual(
             "make that directory and mount the storage; the server then starts by itself",
         ),
     };
     let problem =
         format!("the new server {server} gets no users, because it is {}", lack.in_words());
-    Some(
-        FindingKind::Drift
-            .of_group(group, problem)
-            .on(server)
-            .fixes([fix, Fix::serve_as_is(server, group).hint("to do without")]),
-    )
+    let separate = matches!(lack, Lack::Files(_))
+        .then(|| Fix::separate_files(group).hint("if each server is meant to have its own files"));
+    let fixes = [Some(fix), separate, Some(Fix::serve_as_is(server, group).hint("to do without"))];
+    Some(FindingKind::Drift.of_group(group, problem).on(server).fixes(fixes.into_iter().flatten()))
 }

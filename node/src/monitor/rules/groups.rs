@@ -112,7 +112,11 @@ fn of_servers(seen: &Observations, group: &GroupView) -> Vec<Finding> {
         found.push(match group.unavailable.get(server) {
             // The alarm speaks for all of them, and they still get users.
             Some(_) if group.alarms.contains_key(&AlarmKind::SharedFailure) => continue,
-            // So does the balancer that cannot be read.
+            Some(why) if group.kept_in.contains(server) => FindingKind::Service
+                .of_group(name, format!("{server} fails its health check, and stays in the balancer as the last server: {why}"))
+                .on(server)
+                .fixes(fixes),
+            // The problem of a balancer that cannot be read speaks for them, too.
             Some(why) if group.front.unread.iter().any(|(_, reason)| reason == why) => continue,
             Some(why) => balancer::failed_check(group, server, why).unwrap_or_else(|| {
                 FindingKind::Service

@@ -1,4 +1,4 @@
-//! Failed probes of a service that was ready: whether it leaves its balancers (rule Shared failure of `docs/safety.md`).
+//! Failed probes of a service that was ready: whether it leaves its balancers (rules Shared failure and Last server of `docs/safety.md`).
 
 use core::time::Duration;
 
@@ -28,8 +28,8 @@ pub(super) enum Ailment {
     Closed,
     /// The probe fails. Without the leader's word, the service leaves its balancers at this time.
     Leaves { at: Instant },
-    /// The probe fails, and the leader has said that most others do. That holds until a leader says otherwise, because
-    /// an election must not take the whole group out.
+    /// The probe fails, and the leader has said that most others do, or that no other has users. That holds until a leader
+    /// says otherwise, because an election must not take the whole group out.
     Shared,
 }
 
@@ -73,9 +73,9 @@ impl Ailment {
 }
 
 impl ServiceController {
-    /// Handles the leader's word on whether the group's servers share a failure.
-    pub fn receive_word(&mut self, at: Context<'_>, is_shared: bool) {
-        self.active.ailment = match (self.active.ailment, is_shared) {
+    /// Handles the leader's word on whether the service stays in the balancers although it fails its probe.
+    pub fn receive_word(&mut self, at: Context<'_>, stays: bool) {
+        self.active.ailment = match (self.active.ailment, stays) {
             (Ailment::Leaves { .. }, true) => Ailment::Shared,
             // The dependency may be back, and this service's next probe pass.
             (Ailment::Shared, false) => Ailment::Leaves { at: at.now.after(WORD_WITHIN) },
@@ -87,7 +87,9 @@ impl ServiceController {
     /// Tells the balancers about a process that runs and fails its probe.
     pub(super) fn follow_ailment(&mut self, at: Context<'_>, reason: String) {
         let may_wait = self.assignment.shares_failures && self.active.is_told(&Balance::Up);
+        let is_last = self.assignment.is_last && !self.spare.is_told(&Balance::Up);
         let balance = match self.active.ailment {
+            Ailment::Leaves { .. } | Ailment::Shared if is_last => Balance::Up,
             Ailment::Shared if !mutant::active(Mutant::SharedFailureTakesOut) => Balance::Up,
             Ailment::Leaves { at: due } if at.now < due && may_wait => return,
             _ => Balance::Down { reason },

@@ -31,6 +31,8 @@ pub struct Assignment {
     pub goes_back: bool,
     /// Whether the leader may say that a failure is shared, so that it is worth waiting for its word.
     pub shares_failures: bool,
+    /// Whether the log knows no other server that could take the users, so that this one needs no leader to stay in the balancers.
+    pub is_last: bool,
     /// Rollout in progress, and how often it was resumed.
     pub attempt: Option<(RolloutId, u32)>,
     /// Whether that rollout is a further attempt at its release.

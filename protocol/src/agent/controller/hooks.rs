@@ -84,7 +84,11 @@ impl Instance {
 
     fn wanted_hook(&self) -> Option<TrafficHook> {
         match self.balance.as_ref()? {
-            (Balance::Up, _) if self.ailment == Ailment::Shared => Some(TrafficHook::AfterReady),
+            (Balance::Up, _)
+                if matches!(self.ailment, Ailment::Shared | Ailment::Leaves { .. }) =>
+            {
+                Some(TrafficHook::AfterReady)
+            }
             // A daemon that has just started says `Up` before its first probe.
             (Balance::Up, _) => self.ready_since().map(|_| TrafficHook::AfterReady),
             (Balance::Drain | Balance::Out | Balance::Idle | Balance::Down { .. }, _) => {

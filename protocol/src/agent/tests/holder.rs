@@ -165,6 +165,7 @@ impl Holder {
                 upcoming: None,
                 goes_back: false,
                 shares_failures: false,
+                is_last: false,
                 visit: Default::default(),
                 site: None,
             },

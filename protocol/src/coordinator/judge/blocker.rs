@@ -241,6 +241,15 @@ impl<'a> RolloutEvaluation<'a> {
         }
         let first = ill.first().copied().or_else(|| self.places().next().map(|it| it.node))?;
         let wider = self.places().next().and_then(|_| self.wider_cap()).unwrap_or_default();
+        if !self.group.can_do_without(first) {
+            return Some(match self.is_silent(first) {
+                true => format!("{out}; it is the only server of {name}, so bring it back{wider}"),
+                false => format!(
+                    "{out}; it is the only server of {name}, so mend it. For the cause, there: {}{wider}",
+                    self.log()
+                ),
+            });
+        }
         let is_awaited = self.is_silent(first)
             && self.group.counts(first)
             && self.group.can_spare_one()

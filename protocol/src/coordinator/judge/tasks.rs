@@ -33,10 +33,17 @@ impl RolloutEvaluation<'_> {
             self.rollout.due_task().filter(|it| it.title.each_server && !self.rollout.is_back())?;
         let mut left =
             self.fleet.task_servers(self.name).filter(|node| !task.servers.done.contains(node));
-        let node = self.called(left.find(|node| self.is_silent(*node))?);
+        let silent = left.find(|node| self.is_silent(*node))?;
+        let node = self.called(silent);
+        let alternative = match self.group.can_do_without(silent) {
+            true => {
+                format!(", or go on without it: baton server quarantine {node} -g {}", self.name)
+            }
+            false => String::new(),
+        };
         Some(format!(
-            "the task {} is still to run on {node}, which is silent; bring it back, or go on without it: baton server quarantine {node} -g {}",
-            task.title.name, self.name
+            "the task {} is still to run on {node}, which is silent; bring it back{alternative}",
+            task.title.name
         ))
     }
 

@@ -6,6 +6,7 @@ mod gates;
 mod groups;
 mod jobs;
 mod last_reports;
+mod last_server;
 mod maintenance;
 
 use core::time::Duration;
@@ -20,6 +21,7 @@ use crate::fleet::group::Ports;
 use crate::fleet::permit::PermitKind;
 use crate::fleet::policy::{Cap, PolicyChange};
 use crate::fleet::rollout::{Rollout, RolloutPhase};
+use crate::fleet::settings::SettingsCommand;
 use crate::fleet::tests::{Mesh, node};
 use crate::id::{GroupName, Incarnation, NodeId, ReleaseId, Round, Term};
 use crate::time::Instant;
@@ -135,7 +137,10 @@ impl Lead {
             match output {
                 Output::Ask(round) => self.round = round,
                 Output::Propose(
-                    command @ (Command::Decide(_) | Command::GrantMaintenance(_) | Command::Job(_)),
+                    command @ (Command::Decide(_)
+                    | Command::GrantMaintenance(_)
+                    | Command::Job(_)
+                    | Command::Settings(SettingsCommand::Parity(_))),
                 ) => {
                     self.mesh.say(1, command);
                     let fleet = &self.mesh.fleet;

@@ -255,8 +255,12 @@ fn check_followed(
         || (before.second_port.is_some() && before.second_port != after.second_port)
         || !before.servers.is_subset(&after.servers);
     if let Some(server) = preview.silent.first().filter(|_| drains) {
+        let alternative = match group.present().count() {
+            0 | 1 => String::new(),
+            _ => format!(", or go on without it: baton server quarantine {server} -g {name}"),
+        };
         return Err(format!(
-            "{server} does not answer, so the servers of {name} cannot take turns. Bring it back, or go on without it: baton server quarantine {server} -g {name}"
+            "{server} does not answer, so the servers of {name} cannot take turns. Bring it back{alternative}"
         ));
     }
     if drains && group.active().is_none() && group.runs_several_releases() {

@@ -16,6 +16,7 @@ use crate::codec;
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::id::{GroupName, KeyId, MeshId, NodeId};
+use crate::level::Level;
 use crate::mutant::{self, Mutant};
 use crate::trust::key::{self, SecretKey, SignaturePurpose};
 use crate::trust::sealing::{OVERHEAD_BYTES, Sealed};
@@ -199,7 +200,7 @@ impl Fleet {
     /// Returns whether `node` has never been ready, and cannot read the variables. A first deployment waits for keys that are on their way.
     pub fn is_left_out(&self, name: &GroupName, node: NodeId) -> bool {
         self.groups.get(name).is_some_and(|group| {
-            self.level >= crate::level::Level::SIXTH
+            self.level >= Level::SIXTH
                 && group
                     .members
                     .get(&node)
@@ -245,11 +246,21 @@ impl Fleet {
             group.counted().chain(group.absent()).filter(|node| !self.may_read(name, *node));
         let strangers = Vec::from_iter(strangers.take(20).map(|node| self.called(node)));
         match strangers.first().filter(|_| !revision.variables.is_empty()) {
-            Some(first) => Err(Refusal::Order(format!(
-                "no order or token has named {name} for {}, and only such servers get its secrets. To admit one: baton server allow \
-                 {first} --group {name}. To go on without one: baton server quarantine {first} -g {name}",
-                strangers.join(", ")
-            ))),
+            Some(first) => {
+                // The text of a refusal is replicated, so daemons below the seventh level must get the same one.
+                let alternative = match self.level >= Level::SEVENTH && group.present().count() <= 1
+                {
+                    true => String::new(),
+                    false => {
+                        format!(". To go on without one: baton server quarantine {first} -g {name}")
+                    }
+                };
+                Err(Refusal::Order(format!(
+                    "no order or token has named {name} for {}, and only such servers get its secrets. To admit one: baton server allow \
+                     {first} --group {name}{alternative}",
+                    strangers.join(", ")
+                )))
+            }
             None => Ok(()),
         }
     }

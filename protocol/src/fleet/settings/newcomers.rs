@@ -1,7 +1,8 @@
-//! A new server starts no release before it has the group's lines and its shared storage (rule Parity of `docs/safety.md`).
+//! A new server starts no release before it has the group's lines and its files (rule Parity of `docs/safety.md`).
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::Variant;
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::{Group, Standing};
@@ -20,6 +21,8 @@ pub enum Parity {
     Waived,
     /// The server must wait.
     Lacks(Lack),
+    /// The leader lets the server start without the group's files, because no other one serves.
+    Needed(#[serde(with = "Variant::<7>")] ()),
 }
 
 /// Reason why a new server waits.
@@ -32,9 +35,15 @@ pub enum Lack {
     Lines,
     /// The other servers share the storage at this place.
     Storage(String),
+    /// The only server in service has data at this place, and does not share it.
+    Files(
+        #[serde(with = "Variant::<7>")]
+        #[schemars(with = "String")]
+        String,
+    ),
 }
 
-/// Statement about a new server: its own, or a person's waiver.
+/// Statement about a new server: its own, the leader's, or a person's waiver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParityReport {
     /// Group of the server.
@@ -57,6 +66,9 @@ impl Lack {
             Self::Lines => "without the group's own lines for nginx or PHP".to_owned(),
             Self::Storage(place) => {
                 format!("without the storage that the other servers share at {place}")
+            }
+            Self::Files(place) => {
+                format!("without the files that the group's only server has at {place}")
             }
         }
     }
@@ -86,8 +98,14 @@ impl Fleet {
         }
         match group.settings.parity.get(&node) {
             None => Some(Lack::Comparison),
+            // Without a server in service, waiting would only keep the site down.
+            Some(Parity::Lacks(Lack::Files(_)))
+                if group.counted().next().is_none() || !group.may_share_storage() =>
+            {
+                None
+            }
             Some(Parity::Lacks(lack)) => Some(lack.clone()),
-            Some(Parity::Equal | Parity::Waived) => None,
+            Some(Parity::Equal | Parity::Waived | Parity::Needed(())) => None,
         }
     }
 
@@ -100,9 +118,14 @@ impl Fleet {
         }
         let settings = &mut group.settings;
         let is_late = settings.lines.as_ref().map(|lines| lines.key) != *lines
-            || settings.parity.get(node) == Some(&Parity::Waived);
+            || matches!(settings.parity.get(node), Some(Parity::Waived | Parity::Needed(())));
+        let awaits_files = matches!(settings.parity.get(node), Some(Parity::Lacks(Lack::Files(_))));
         let parity = match parity {
             Parity::Equal | Parity::Lacks(_) if is_late => return Ok(Vec::new()),
+            Parity::Needed(()) if !awaits_files => return Ok(Vec::new()),
+            Parity::Lacks(Lack::Files(place)) => {
+                Parity::Lacks(Lack::Files(shorten(place, REASON_BYTES_MAX)))
+            }
             Parity::Lacks(Lack::Storage(place)) => {
                 Parity::Lacks(Lack::Storage(shorten(place, REASON_BYTES_MAX)))
             }

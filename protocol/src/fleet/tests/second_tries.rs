@@ -22,6 +22,10 @@ impl Mesh {
         mesh
     }
 
+    pub(crate) fn raise_to(&mut self, level: Level) {
+        self.ok(1, Command::RaiseLevel(Rise { level, person: None }));
+    }
+
     fn same_deployment(&self) -> NewRollout {
         NewRollout { direction: Direction::Forward, ..self.rollback(self.new) }
     }

@@ -70,7 +70,9 @@ fn the_server_sees_the_release_in_service_and_keeps_its_own_files() {
     assert_eq!(seen(), "v1terms");
 
     web.put_file("/root/build/storage/new", "");
+    web.put_file("/root/build/storage/views/terms", "other terms");
     let said = deploy(web, "v2", 0);
+    assert!(said.contains("has changed: storage/new, storage/views/terms."), "{said}");
     assert!(
         said.contains("hides these files of the release, which this server lacks: storage/new."),
         "{said}"

@@ -153,3 +153,92 @@ fn the_socket_of_an_ended_process_stops_neither_a_deployment_nor_a_restart_after
         "curl -s --unix-socket /var/lib/baton-groups/web/shared/app.sock localhost | grep -qx v2",
     );
 }
+
+#[test]
+fn second_server_gets_no_users_while_the_uploads_are_on_the_first_alone() {
+    let Some(lab) = from_laptop(System::Usual, &["web3"]) else { return };
+    let (web1, lb1) = (&lab["web1"], &lab["lb1"]);
+    let uploads = "/var/lib/baton-groups/web/uploads";
+    lab["laptop"].put_in_project("baton.toml", SERVICE);
+    lab["laptop"].put_in_project("uploads/.keep", "");
+    typed(
+        &lab,
+        "baton group create web --servers web1 --port 8000 --persist uploads --balancer lb1 --yes",
+        0,
+    );
+    typed(&lab, "baton group set web --min-healthy 1s && baton deploy --version v1", 0);
+    lb1.put_file(
+        "/etc/nginx/sites-enabled/default",
+        "server { listen 80 default_server; location / { include /etc/nginx/baton/web.conf; } }",
+    );
+    lb1.output("systemctl reload nginx");
+    web1.output(&format!("echo photo >{uploads}/photo"));
+    lb1.wait_for("curl -sf localhost/uploads/photo");
+
+    // Python's file server refuses a POST.
+    lb1.output("systemd-run --unit=users -p RuntimeMaxSec=600 sh -c 'while sleep 0.02; do curl -so /dev/null -w \"%{http_code}\\n\" localhost/uploads/photo >>/root/statuses; done'");
+    let held = typed(&lab, "baton server add dev@web3 --yes", 4);
+    assert!(held.starts_with("warning: the only server of web has files in uploads"), "{held}");
+    assert!(held.contains("web3 gets no users") && held.contains("--separate-files"), "{held}");
+    web1.output("systemctl restart baton");
+    typed(&lab, "baton server add web3 --yes", 4);
+
+    // Each server mounts the same directory, and the new one starts by itself.
+    let mount = format!("mkdir -p {uploads} && mount --bind /mnt/shared {uploads}");
+    web1.output(&format!("cp -a {uploads}/. /mnt/shared && {mount}"));
+    lab["web3"].output(&mount);
+    assert!(typed(&lab, "baton server add web3 --yes", 0).contains("lb1 sends to it"));
+    lab["web3"].wait_for("journalctl -u baton-web | grep -c 'GET /uploads/photo' | grep ..");
+    let statuses = lb1.output("systemctl stop users && sort /root/statuses | uniq -c");
+    println!("{statuses}");
+    assert!(statuses.ends_with(" 200") && statuses.lines().count() == 1, "{statuses}");
+}
+
+#[test]
+fn second_server_starts_with_separate_files_or_when_the_first_is_lost() {
+    let Some(lab) = start(&["web1", "web2", "web3"], "") else { return };
+    let web = &lab["web1"];
+    web.put_file("/root/shop/baton.toml", SERVICE);
+    for (group, port) in [("logs", 8100), ("notes", 8200)] {
+        say(
+            web,
+            &format!("baton group create {group} --servers web2 --port {port} --persist notes.db"),
+            0,
+        );
+        say(
+            web,
+            &format!(
+                "baton group set {group} --min-healthy 1s && baton deploy ./shop -g {group} --version v1"
+            ),
+            0,
+        );
+        lab["web2"].output(&format!("echo rows >>/var/lib/baton-groups/{group}/notes.db"));
+        assert!(say(web, &format!("baton server add web3 -g {group}"), 4).contains("notes.db"));
+    }
+    say(web, "baton server add web3 -g logs --separate-files", 0);
+    lab["web3"].output("curl -sf localhost:8100 && ! curl -s localhost:8200");
+    lab["web2"].cut_power();
+    lab["web3"].wait_for("curl -sf localhost:8200");
+}
+
+#[test]
+fn changed_file_below_persist_is_named_with_a_fix_that_works() {
+    let Some(lab) = start(&["web1"], "--persist db") else { return };
+    let web = &lab["web1"];
+    web.put_file("/root/shop/baton.toml", SERVICE);
+    let deploy = |version: &str, migration: &str| {
+        web.put_file("/root/shop/db/migrate/001.rb", migration);
+        web.put_file("/root/shop/VERSION", version);
+        say(web, &format!("baton deploy ./shop -g web --version {version}"), 0)
+    };
+    assert!(!deploy("v1", "old").contains("hides") && !deploy("v2", "old").contains("hides"));
+    let said = deploy("v3", "new");
+    assert!(said.contains("has changed: db/migrate/001.rb."), "{said}");
+    assert!(
+        said.contains("baton group set web --unset-persist db.")
+            && said.contains("baton restart -g web"),
+        "{said}"
+    );
+    say(web, "baton group set web --unset-persist db && baton restart -g web", 0);
+    assert_eq!(web.output("curl -sf localhost:8000/db/migrate/001.rb"), "new");
+}

@@ -53,8 +53,7 @@ fn only_a_key_with_all_rights_stores_lines_and_no_stranger_reads_them() {
 fn only_a_new_server_waits_and_only_the_present_lines_or_a_person_end_that() {
     let mut mesh = Mesh::at_sixth_level(3);
     mesh.complete();
-    mesh.fleet.leave_group(&mesh.group.clone(), node(3)).unwrap();
-    mesh.fleet.join_group(&mesh.group.clone(), node(3), Ports::default()).unwrap();
+    mesh.rejoin(3);
     mesh.order_as(Rights::all(), mesh.lines_order(90)).unwrap();
     let (late, waiver) = (mesh.parity(Parity::Equal), mesh.parity(Parity::Waived));
     assert!(!late.is_order(node(3)) && late.is_order(node(2)) && waiver.is_order(node(3)));
