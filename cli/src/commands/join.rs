@@ -40,6 +40,9 @@ pub struct Arguments {
     /// Join as a witness: a voter that runs no service.
     #[arg(long)]
     witness: bool,
+    /// Stop the daemon if the mesh refuses this server. A daemon that keeps trying would get in unseen once the obstacle is gone.
+    #[arg(long, hide = true)]
+    no_retry: bool,
 }
 
 impl Arguments {
@@ -77,13 +80,32 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         _ => Failed::error(error),
     })?;
     let started = daemon::restart(&shared.caller())?;
-    let name = if started { Some(daemon::admitted(&shared.caller()).await?) } else { None };
+    let name = if started {
+        Some(await_admission(shared, token.mesh, arguments.no_retry).await?)
+    } else {
+        None
+    };
     let (mesh, node) = (mesh.name.to_string(), mesh.certificate.node.to_string());
     show(shared.output, &Joined { mesh, node, name }, |it| match &it.name {
         Some(name) => format!("{name} is a member of mesh {}", it.mesh),
         None => format!("ready to join {}. Next, start the daemon: {}", it.mesh, daemon::BY_HAND),
     });
     Ok(Exit::Done)
+}
+
+/// Waits until this server is a member, and returns its name.
+async fn await_admission(shared: &Shared, mesh: MeshId, no_retry: bool) -> Result<String, Failed> {
+    let admitted = daemon::admitted(&shared.caller()).await;
+    if admitted.is_err()
+        && no_retry
+        && let Ok(status) = shared.client().status().await
+        && status.node.is_none()
+        && status.refused.is_some()
+    {
+        leave(shared, mesh)?;
+        return Err(Failed::error(format!("{}\nThe daemon is stopped", status.why_no_member())));
+    }
+    admitted
 }
 
 /// Leaves the mesh `old`, if this server is in it.

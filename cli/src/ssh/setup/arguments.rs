@@ -49,7 +49,10 @@ impl Servers {
         package: Vec<PathBuf>,
     ) -> Result<Connected, Failed> {
         let taken = Vec::from_iter(mesh.nodes().await?.into_iter().map(|it| it.name));
-        Self::enter(shared, mesh, Self::members(hosts, package)).await?.checked(&taken)
+        let new =
+            Self::enter(shared, mesh, Self::members(hosts, package)).await?.checked(&taken)?;
+        new.check_names_are_free(mesh).await?;
+        Ok(new)
     }
 
     /// Logs in to machines that are to get into the mesh. Changes nothing.

@@ -5,12 +5,17 @@ use std::collections::BTreeMap;
 use baton_api::exit::Failed;
 use baton_protocol::id::NodeName;
 
-use super::Connected;
+use super::{Connected, server};
 use crate::package::System;
+use crate::ssh::mesh::Mesh;
 use crate::ssh::{Input, Remote, run_here, without_user};
+use crate::terminal::output::tell_line;
 
 /// Prints the name that a daemon takes by default.
 const HOST_NAME: &str = "cut -d . -f 1 /proc/sys/kernel/hostname";
+
+/// Prints the name that the configuration of a server has, if any.
+const CONFIGURED_NAME: &str = r#"sed -n -e '/^ *\[/q' -e "s/^name *= *[\"']\([^\"']*\).*/\1/p" /etc/baton/node.toml 2>/dev/null"#;
 
 /// Gives the name in `$name` to a server that has none yet.
 const NAME: &str = r#"set -e
@@ -59,6 +64,47 @@ impl Connected {
         }
         match failures.is_empty() {
             true => Ok(self),
+            false => Err(Failed::refused(format!("{}\nNothing was changed", failures.join("\n")))),
+        }
+    }
+
+    /// Refuses machines that the mesh would not admit, because another member has the name that they are to get.
+    pub async fn check_names_are_free(&self, mesh: &Mesh) -> Result<(), Failed> {
+        let mut failures = Vec::new();
+        for (host, remote) in &self.servers {
+            // This also waits until the name of a server that has left is free.
+            if server::is_member(mesh, remote).await? {
+                continue;
+            }
+            let read = |script| {
+                remote.run(script, Input::Nothing).map(|ended| ended.stdout.trim().to_lowercase())
+            };
+            let host_name = read(HOST_NAME)?;
+            let name = Some(read(CONFIGURED_NAME)?).filter(|name| !name.is_empty());
+            let name = name
+                .or_else(|| host.name.as_ref().map(NodeName::to_string))
+                .unwrap_or_else(|| host_name.clone());
+            let (nodes, typed) = (mesh.nodes().await?, &host.login.host);
+            let replace = |name: &str| {
+                format!(
+                    "If this machine is to take its place: baton server replace {name} {}",
+                    host.login.destination
+                )
+            };
+            match nodes.iter().find(|node| node.name == name) {
+                Some(node) if node.connected => failures.push(format!(
+                    "{typed}: another server of the mesh is called {name}. Give this one its own name, there: hostnamectl set-hostname NAME"
+                )),
+                Some(_) => failures.push(format!("{typed}: the mesh still has a server {name}, which does not answer. {}", replace(&name))),
+                None if nodes.iter().any(|node| node.name == host_name && !node.connected) => tell_line(&format!(
+                    "warning: {typed} has the host name of {host_name}, which does not answer, and joins beside it as {name}. {}",
+                    replace(&host_name)
+                )),
+                None => {}
+            }
+        }
+        match failures.is_empty() {
+            true => Ok(()),
             false => Err(Failed::refused(format!("{}\nNothing was changed", failures.join("\n")))),
         }
     }

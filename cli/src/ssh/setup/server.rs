@@ -124,8 +124,10 @@ pub async fn join(mesh: &Mesh, server: &Remote, role: MemberRole) -> Result<(), 
         .filter(|_| has_left)
         .or(mesh.take::<Option<String>>(Step::Predecessor).await?)
         .map(|old| format!(" --instead-of {}", quoted(&old)));
-    let ended =
-        server.run(&format!("baton join{}", instead.unwrap_or_default()), Input::Text(&token))?;
+    let ended = server.run(
+        &format!("baton join --no-retry{}", instead.unwrap_or_default()),
+        Input::Text(&token),
+    )?;
     if !ended.succeeded {
         let why = ended.stderr.trim().trim_start_matches("baton: ");
         let status = server.ask::<Status>("status", Input::Nothing);

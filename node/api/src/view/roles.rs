@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use baton_protocol::fleet::Fleet;
+use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::roster::Member;
 use baton_protocol::fleet::settings::definition::Builder;
 use baton_protocol::id::{GroupName, NodeId, NodeName};
@@ -30,43 +32,67 @@ pub struct Roles {
 ///
 /// A replacement that is repeated finds the old server removed, and perhaps the new one under its name.
 pub fn roles(this: &Node, name: &NodeName) -> Option<Roles> {
-    let fleet = this.fleet();
-    let is_named = |(_, it): &(&NodeId, &Member)| it.name == *name;
-    let is_alive = |node: NodeId| node == this.id() || this.connected().any(|it| it == node);
-    let named = fleet.members().iter().find(is_named);
-    let dead = named.filter(|(node, _)| !is_alive(**node));
-    let former = match dead {
-        Some(dead) => vec![dead],
-        None => fleet.removed().iter().filter(is_named).collect(),
-    };
-    let role = former.iter().map(|(_, it)| it.role).min_by_key(|it| *it == MemberRole::Witness)?;
-    let mut keys = fleet
-        .credentials()
-        .iter()
-        .filter(|it| it.name.as_str() == name.as_str() && !it.is_revoked());
-    let key = keys.find(|it| !it.rights.services.is_empty()).map(|it| it.rights.clone());
-    let mut roles = Roles {
-        role,
-        serves: BTreeSet::new(),
-        balances: BTreeSet::new(),
-        builds: BTreeSet::new(),
-        key,
-    };
-    for (called, group) in fleet.groups() {
-        let builder = group.settings.definition.as_ref().and_then(|it| it.builder);
-        for (node, member) in &former {
-            let serves =
-                group.members.contains_key(node) || dead.is_none() && member.is_admitted_to(called);
-            let balances = group.shared_watchers().any(|it| it == **node)
-                || group.names_balancer(**node)
-                || group.balancers.off.contains(node)
-                || group.balancers.lost.contains(name)
- // The new machine has got this role, and may still lack its certificates.
- || named.is_some_and(|(node, _)| group.names_balancer(*node));
-            roles.serves.extend(serves.then(|| called.clone()));
-            roles.balances.extend(balances.then(|| called.clone()));
-            roles.builds.extend((builder == Some(Builder::Server(**node))).then(|| called.clone()));
+    Roles::of(this.fleet(), name, |node| {
+        node == this.id() || this.connected().any(|other| other == node)
+    })
+}
+
+impl Roles {
+    fn of(fleet: &Fleet, name: &NodeName, is_alive: impl Fn(NodeId) -> bool) -> Option<Self> {
+        let is_named = |(_, member): &(&NodeId, &Member)| member.name == *name;
+        let named = fleet.members().iter().find(is_named);
+        let dead = named.filter(|(node, _)| !is_alive(**node));
+        // An interrupted replacement leaves a member of that name without any role. The real predecessor is then a removed one.
+        let has_role = |node: NodeId| {
+            fleet.groups().values().any(|group| {
+                group.members.contains_key(&node) || balances(group, node) || builds(group, node)
+            })
+        };
+        let mut former = Vec::from_iter(dead);
+        if !dead.is_some_and(|(node, _)| has_role(*node)) {
+            former.extend(fleet.removed().iter().filter(is_named));
         }
+        let role = former
+            .iter()
+            .map(|(_, member)| member.role)
+            .min_by_key(|role| *role == MemberRole::Witness)?;
+        let mut keys = fleet
+            .credentials()
+            .iter()
+            .filter(|key| key.name.as_str() == name.as_str() && !key.is_revoked());
+        let key = keys.find(|key| !key.rights.services.is_empty()).map(|key| key.rights.clone());
+        let mut roles = Self {
+            role,
+            serves: BTreeSet::new(),
+            balances: BTreeSet::new(),
+            builds: BTreeSet::new(),
+            key,
+        };
+        for (called, group) in fleet.groups() {
+            // The new machine may have got this role, and still lack its certificates.
+            let was_balancer = group.balancers.lost.contains(name)
+                || named.is_some_and(|(node, _)| group.names_balancer(*node));
+            for (node, member) in &former {
+                let serves = group.members.contains_key(node)
+                    || fleet.removed().contains_key(node) && member.is_admitted_to(called);
+                roles.serves.extend(serves.then(|| called.clone()));
+                roles
+                    .balances
+                    .extend((was_balancer || balances(group, **node)).then(|| called.clone()));
+                roles.builds.extend(builds(group, **node).then(|| called.clone()));
+            }
+        }
+        Some(roles)
     }
-    Some(roles)
+}
+
+fn balances(group: &Group, node: NodeId) -> bool {
+    group.shared_watchers().any(|watcher| watcher == node)
+        || group.names_balancer(node)
+        || group.balancers.off.contains(&node)
+}
+
+fn builds(group: &Group, node: NodeId) -> bool {
+    group.settings.definition.as_ref().and_then(|definition| definition.builder)
+        == Some(Builder::Server(node))
 }

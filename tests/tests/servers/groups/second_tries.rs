@@ -110,3 +110,34 @@ fn a_command_that_asks_changes_nothing_before_the_answer() {
     assert_eq!(said.matches("Make these changes?").count(), 1, "{said}");
     assert!(said.contains("web3 has replaced the old web2"), "{said}");
 }
+
+#[test]
+fn reinstalled_server_gets_its_roles_after_an_interrupted_replacement() {
+    let Some(lab) = start("", &[]) else { return };
+    let web2 = &lab["web2"];
+    let await_silence =
+        || lab["web1"].wait_for("baton server show web2 -o json | grep -q '\"connected\": *false'");
+    typed(&lab, "baton deploy --version v1", 0);
+    web2.output("systemctl stop baton baton-web && rm -r /var/lib/baton /etc/baton/node.toml");
+    await_silence();
+    let refused = typed(&lab, "baton server add dev@web2 --yes", 2);
+    assert!(
+        refused.contains("baton server replace web2 dev@web2") && !refused.contains("install"),
+        "{refused}"
+    );
+    web2.output("! systemctl is-active baton && test ! -e /var/lib/baton/mesh");
+    // A setup that does not check the names leaves no daemon that keeps trying.
+    let refused = typed(&lab, "baton init acme --with dev@web1,dev@web2", 1);
+    assert!(refused.contains("another node is called web2"), "{refused}");
+    web2.output("! systemctl is-active baton && test ! -e /var/lib/baton/mesh");
+
+    // The first replacement gets as far as the join, and that member is lost, too.
+    typed(&lab, "baton server replace web2 | grep ^btn1 | ssh dev@web2 sudo baton join", 0);
+    web2.output("systemctl stop baton && rm -r /var/lib/baton");
+    await_silence();
+    for _ in 0..2 {
+        typed(&lab, "baton server replace dev@web2 --yes", 0);
+        assert!(typed(&lab, "baton group show web | grep ^servers", 0).contains("web2"));
+    }
+    assert_eq!(web2.output("curl -sf localhost:8000"), "v1");
+}
