@@ -128,7 +128,11 @@ pub(super) fn tell(
         is_served && !entry.split('/').any(|name| own.contains(name))
     };
     let open = Vec::from_iter(
-        htaccess::denied(directory, files).into_iter().filter(is_open).map(PathBuf::from),
+        htaccess::review(directory, new.root(), files)
+            .closed
+            .into_iter()
+            .filter(is_open)
+            .map(PathBuf::from),
     );
     if !open.is_empty() {
         caller.console.warn(&format!(

@@ -1,155 +1,337 @@
 //! Paths that a project closes for Apache. nginx reads no `.htaccess`, so `baton new` proposes them for `closed`.
+//!
+//! The rules are not translated. Each file of the project is put to them as a request, and so are made-up names in each directory,
+//! which stand for the files that the application writes later.
 
-use std::collections::BTreeSet;
+mod parser;
+mod requests;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use baton_files::saved;
-use baton_protocol::baton_toml::site::{check_closed, closes};
-use regex_lite::{Regex, RegexBuilder};
+use baton_protocol::baton_toml::site::{ANY_DIRECTORY, check_closed, closes};
+
+pub use parser::Line;
+use parser::{Action, Htaccess, Rewrite};
+use requests::{Rule, Site};
 
 /// Bytes of a `.htaccess` that are read, and the number of such files.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 const FILES_MAX: usize = 500;
 
-/// Name that stands for any file of a directory. Applications make their private files while they run.
-const ANY_FILE: &str = "a1.dat";
+/// Words of the patterns that are tried as names of directories and as extensions.
+const WORDS_MAX: usize = 200;
 
-/// Rule of a `.htaccess` that refuses requests.
-enum Refusal {
-    /// The whole directory.
-    All,
-    /// Each path below the directory that fits.
-    Path(Regex),
-    /// Each file whose name fits.
-    Name(Regex),
+/// Extensions of the made-up names. A directory for uploads often denies all but some of these.
+const EXTENSIONS: [&str; 6] = ["dat", "jpg", "png", "pdf", "css", "js"];
+
+/// Effect of a project's `.htaccess` files, as far as `closed` can have it.
+#[derive(Debug, Default)]
+pub struct Review {
+    /// Entries for `closed`.
+    pub closed: Vec<String>,
+    /// Rules that these entries do not replace.
+    pub gaps: Vec<Gap>,
 }
 
-/// Returns the regular expression of a rule; `None` if it has a form that only PCRE knows.
-fn expression(text: &str, ignores_case: bool) -> Option<Regex> {
-    RegexBuilder::new(text.trim_matches('"')).case_insensitive(ignores_case).build().ok()
+/// Rule that nginx will not follow.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Gap {
+    /// Reason why `closed` does not replace the rule.
+    pub reason: Reason,
+    /// Path of the `.htaccess`.
+    pub file: PathBuf,
+    /// Line with the rule.
+    pub line: Line,
 }
 
-/// Returns the rules that hold without a condition. One that baton cannot read is left out.
-fn refusals(text: &str) -> Vec<Refusal> {
-    let (mut all, mut is_conditional, mut allows) = (Vec::new(), false, false);
-    // Inside such a section, a refusal is about some files or methods alone.
-    let mut section: Option<Option<Regex>> = None;
-    for line in text.lines().map(str::trim) {
-        let lower = line.to_ascii_lowercase();
-        let words = Vec::from_iter(line.trim_end_matches('>').split_whitespace());
-        let flags = words.last().map(|flags| flags.to_ascii_uppercase()).unwrap_or_default();
-        let has_flag =
-            |flag: &str| flags.trim_matches(['[', ']']).split(',').any(|own| own == flag);
-        match (Vec::from_iter(lower.split_whitespace()).as_slice(), words.as_slice()) {
-            (["<filesmatch", ..], [_, pattern]) | (["<files", "~", ..], [_, _, pattern]) => {
-                section = Some(expression(pattern, false));
+/// Reason why `closed` does not replace a rule, the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// The rule closes the whole site.
+    WholeSite,
+    /// The pattern has a form that only PCRE knows, or the file cannot be read.
+    Unreadable,
+    /// The rule depends on the client or the request.
+    Conditional,
+    /// The rule also covers files that the project does not have yet.
+    LaterFiles,
+    /// The rule lets some clients in, and `closed` lets in none.
+    Restriction,
+    /// The rule protects no file: a redirect, a route or a header.
+    NoProtection,
+}
+
+/// Reviews the `.htaccess` files among `files`. All paths begin at `directory`, whose subdirectory `root` is served. Blocks.
+pub fn review(directory: &Path, root: &str, files: &[PathBuf]) -> Review {
+    let (mut site, mut gaps) = (Site { files: BTreeMap::new(), root: Path::new(root) }, Vec::new());
+    for (index, file) in files.iter().filter(|file| file.ends_with(".htaccess")).enumerate() {
+        match (index < FILES_MAX).then(|| saved::read(&directory.join(file), FILE_BYTES_MAX)) {
+            Some(Ok(text)) => {
+                _ = site.files.insert(file.parent().unwrap_or(file), Htaccess::parse(&text))
             }
-            (["<files", ..], [_, name]) => {
-                let pattern = regex_lite::escape(name.trim_matches('"')).replace(r"\*", ".*");
-                section = Some(expression(&format!("^{pattern}$"), false));
-            }
-            (["<files" | "<filesmatch" | "<limit" | "<limitexcept" | "<if", ..], _) => {
-                section = Some(None)
-            }
-            (["</files>" | "</filesmatch>" | "</limit>" | "</limitexcept>" | "</if>"], _) => {
-                section = None
-            }
-            (["deny", "from", "all"] | ["require", "all", "denied"], _) => match &section {
-                None => all.push(Refusal::All),
-                Some(name) => all.extend(name.clone().map(Refusal::Name)),
-            },
-            (["allow", "from", "all"] | ["require", "all", "granted"], _) => {
-                allows |= section.is_some()
-            }
-            (["rewritecond", ..], _) => is_conditional = true,
-            (["rewriterule", ..], [_, pattern, ..]) => {
-                let refuses = ["F", "R=403", "R=404"].into_iter().any(has_flag);
-                if refuses && !std::mem::take(&mut is_conditional) {
-                    all.extend(expression(pattern, has_flag("NC")).map(Refusal::Path));
-                }
-                is_conditional = false;
-            }
-            _ => {}
+            _ => gaps.push(Gap {
+                reason: Reason::Unreadable,
+                file: file.clone(),
+                line: Line::default(),
+            }),
         }
     }
-    // Such a file opens some kinds of files again, such as the images of a theme. Closing its directory would break the site.
-    all.retain(|refusal| !allows || matches!(refusal, Refusal::Path(_)));
-    all
-}
-
-/// Returns the paths that the `.htaccess` files among `files` close: a directory as a whole if that holds for each of its files.
-/// All paths begin at `directory`. Blocks.
-pub fn denied(directory: &Path, files: &[PathBuf]) -> Vec<String> {
-    let mut closed = BTreeSet::new();
-    for file in files.iter().filter(|file| file.ends_with(".htaccess")).take(FILES_MAX) {
-        let parent = file.parent().unwrap_or(file);
-        let rules =
-            refusals(&saved::read(&directory.join(file), FILE_BYTES_MAX).unwrap_or_default());
-        let is_refused = |path: &Path| {
-            let (text, name) =
-                (path.to_string_lossy(), path.file_name().unwrap_or_default().to_string_lossy());
-            rules.iter().any(|rule| match rule {
-                Refusal::All => true,
-                Refusal::Path(pattern) => pattern.is_match(&text),
-                Refusal::Name(pattern) => pattern.is_match(&name),
+    if site.files.is_empty() {
+        return Review { closed: Vec::new(), gaps };
+    }
+    let mut coverage = Coverage::default();
+    let closed = coverage.close(&site, files);
+    let is_served = |directory: &Path| {
+        directory.starts_with(root)
+            && !closed.iter().any(|entry| {
+                directory.parent().is_some_and(|parent| closes(entry, &parent.to_string_lossy()))
             })
-        };
-        let below = files
-            .iter()
-            .filter(|_| !rules.is_empty())
-            .filter_map(|path| path.strip_prefix(parent).ok());
-        for path in below {
-            let is_whole = |ancestor: &&Path| is_refused(&ancestor.join(ANY_FILE));
-            let outermost = path.ancestors().skip(1).filter(is_whole).last();
-            let is_hidden = path.iter().any(|name| name.as_encoded_bytes().starts_with(b"."));
-            let refused = outermost.or_else(|| (!is_hidden && is_refused(path)).then_some(path));
-            closed.extend(refused.and_then(|path| {
-                Some(parent.join(path).to_str()?.trim_end_matches('/').to_owned())
-            }));
-        }
+    };
+    for (directory, file) in site.files.iter().filter(|(directory, _)| is_served(directory)) {
+        let is_closed = closed.iter().any(|entry| closes(entry, &directory.to_string_lossy()));
+        let found = coverage.gaps(&site, directory, file).into_iter();
+        let found = found.filter(|(reason, _)| !is_closed || *reason == Reason::Restriction);
+        gaps.extend(found.map(|(reason, line)| Gap {
+            reason,
+            file: directory.join(".htaccess"),
+            line: line.clone(),
+        }));
     }
-    // A project that closes its own top has a root further down. The site closes hidden names by itself.
-    closed
-        .retain(|path| !path.starts_with('.') && check_closed(std::slice::from_ref(path)).is_ok());
-    let is_inner = |path: &String| closed.iter().any(|other| other != path && closes(other, path));
-    closed.iter().filter(|path| !is_inner(path)).cloned().collect()
+    gaps.sort();
+    Review { closed, gaps }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Extent to which the entries of `closed` replace each rule.
+#[derive(Default)]
+struct Coverage<'a> {
+    /// Rules from which an entry comes.
+    used: BTreeSet<Rule<'a>>,
+    /// Rules that refuse a path which no entry covers.
+    incomplete: BTreeMap<Rule<'a>, Reason>,
+}
 
-    fn denied_by(files: &[(&str, &str)]) -> Vec<String> {
-        let directory = tempfile::tempdir().unwrap();
-        for (path, text) in files {
-            let path = directory.path().join(path);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, text).unwrap();
+impl<'a> Coverage<'a> {
+    /// Returns the entries for `closed`: a directory or an extension as a whole if nothing in it is open, and otherwise single files.
+    fn close(&mut self, site: &'a Site<'_>, files: &[PathBuf]) -> Vec<String> {
+        let words = words(site);
+        let mut directories = BTreeSet::from_iter(
+            files.iter().flat_map(|file| file.ancestors().skip(1)).map(Path::to_owned),
+        );
+        directories.retain(|directory| !is_hidden(directory));
+        directories.extend(later_directories(site, &words));
+        let visible = files.iter().filter(|file| !is_hidden(file));
+        let requests = Vec::from_iter(visible.map(|file| (file.clone(), site.refusal(file))));
+        let made_up = |directory: &Path, extension: &str| {
+            let path = directory.join(format!("a1.{extension}"));
+            let rule = site.refusal(&path);
+            (path, rule)
+        };
+        let mut later = Vec::new();
+        for directory in &directories {
+            let mut own = Vec::from_iter(EXTENSIONS.map(|extension| made_up(directory, extension)));
+            if own.iter().all(|(_, rule)| rule.is_some()) {
+                own.extend(
+                    words
+                        .iter()
+                        .map(|word| made_up(directory, word))
+                        .find(|(_, rule)| rule.is_none()),
+                );
+            }
+            later.extend(own);
         }
-        denied(directory.path(), &Vec::from_iter(files.iter().map(|(path, _)| PathBuf::from(path))))
+        let open = requests.iter().chain(&later).filter(|(_, rule)| rule.is_none());
+        let mut open = BTreeSet::from_iter(open.flat_map(|(path, _)| path.ancestors().skip(1)));
+        let is_root_closed = !open.contains(site.root);
+        open.extend(site.root.ancestors());
+        let mut closed = BTreeSet::new();
+        for word in words.iter().filter(|_| !is_root_closed) {
+            let mut existing = requests.iter().filter(|(path, _)| {
+                path.extension().is_some_and(|own| own.eq_ignore_ascii_case(word))
+            });
+            let mut served =
+                directories.iter().filter(|directory| directory.starts_with(site.root));
+            if let (_, Some(rule)) = made_up(site.root, word)
+                && made_up(site.root, "unknown").1.is_none()
+                && existing.all(|(path, rule)| rule.is_some() || !path.starts_with(site.root))
+                && served.all(|directory| made_up(directory, word).1.is_some())
+            {
+                closed.insert(format!("{ANY_DIRECTORY}*.{word}"));
+                self.used.insert(rule);
+            }
+        }
+        let patterns = closed.clone();
+        let all = requests
+            .iter()
+            .map(|request| (request, true))
+            .chain(later.iter().map(|request| (request, false)));
+        for ((path, rule), exists) in all {
+            let Some(rule) = *rule else { continue };
+            if is_root_closed && rule.0 == site.root {
+                self.incomplete.insert(rule, Reason::WholeSite);
+                continue;
+            }
+            let whole =
+                path.ancestors().skip(1).take_while(|directory| !open.contains(directory)).last();
+            if whole.is_none()
+                && patterns.iter().any(|pattern| closes(pattern, &path.to_string_lossy()))
+            {
+                continue;
+            }
+            let entry = whole.or(exists.then_some(path)).and_then(Path::to_str).map(str::to_owned);
+            let entry = entry.filter(|entry| check_closed(std::slice::from_ref(entry)).is_ok());
+            let covers_others = || {
+                let extension = path.extension().unwrap_or_default().to_string_lossy();
+                path.parent()
+                    .is_some_and(|directory| made_up(directory, &extension).1 == Some(rule))
+            };
+            if entry.is_none() || (whole.is_none() && covers_others()) {
+                self.incomplete.entry(rule).or_insert(Reason::LaterFiles);
+            }
+            self.used.insert(rule);
+            closed.extend(entry);
+        }
+        closed.into_iter().collect()
     }
 
-    #[test]
-    fn directories_rewrite_rules_and_names_are_found() {
-        let top = "RewriteRule ^/?(\\.git|bin|vendor)/ - [F]\nRewriteCond %{HTTP_HOST} x\nRewriteRule ^js - [F]\n\
-                   <FilesMatch \"\\.ya?ml$\">\n Require all denied\n</FilesMatch>\n<Limit PUT>\nDeny from all\n</Limit>";
-        let files = [
-            (".htaccess", top),
-            ("temp/.htaccess", "<IfModule mod_authz_core.c>\r\nRequire all denied\r\n</IfModule>"),
-            ("temp/inner/.htaccess", "Deny from all"),
-            ("bin/update.sh", ""),
-            ("vendor/a/b.php", ""),
-            ("js/app.js", ""),
-            ("js/build.yml", ""),
-            ("index.php", ""),
-        ];
-        assert_eq!(denied_by(&files), ["bin", "js/build.yml", "temp", "vendor"]);
+    /// Returns the rules of one file that the entries do not replace.
+    fn gaps(
+        &self,
+        site: &Site<'_>,
+        directory: &'a Path,
+        file: &'a Htaccess,
+    ) -> Vec<(Reason, &'a Line)> {
+        let of_denial = |line: &'a Line, is_readable: bool| match self
+            .incomplete
+            .get(&(directory, line))
+        {
+            Some(reason) => Some(*reason),
+            None if self.used.contains(&(directory, line)) || is_for_hidden_names(&line.text) => {
+                None
+            }
+            None if is_readable => Some(Reason::LaterFiles),
+            None => Some(Reason::Unreadable),
+        };
+        let of_rewrite = |rule: &'a Rewrite| match &rule.action {
+            Action::Continue | Action::Stop => None,
+            _ if is_for_hidden_names(&rule.line.text) => None,
+            // baton's site has this front controller.
+            Action::Replace(target)
+                if (rule.spares_files()
+                    || rule.pattern.matches("a1") == Some(true) && rule.conditions.is_empty())
+                    && !self.used.contains(&(directory, &rule.line))
+                    && site.resolve(directory, target) == site.root.join("index.php") =>
+            {
+                None
+            }
+            _ if rule.spares_files() => Some(Reason::NoProtection),
+            Action::Refuse | Action::Replace(_) if !rule.is_decidable() => {
+                Some(Reason::Conditional)
+            }
+            Action::Replace(_)
+                if rule.pattern.regex.is_some()
+                    && !self.used.contains(&(directory, &rule.line)) =>
+            {
+                Some(
+                    self.incomplete
+                        .get(&(directory, &rule.line))
+                        .copied()
+                        .unwrap_or(Reason::NoProtection),
+                )
+            }
+            Action::Refuse | Action::Replace(_) => {
+                of_denial(&rule.line, rule.pattern.regex.is_some())
+            }
+            Action::Move => Some(Reason::NoProtection),
+        };
+        let mut found = Vec::new();
+        let sections = file.sections.iter().map(|section| (&section.access, Some(section)));
+        for (access, section) in sections.chain([(&file.access, None)]) {
+            let Some(Err(denial)) = access.verdict() else { continue };
+            let (line, is_readable) = section
+                .map_or((denial, true), |section| (&section.line, section.pattern.is_some()));
+            let restriction = access.restriction.as_ref().map(|line| (Reason::Restriction, line));
+            found.extend(of_denial(line, is_readable).map(|reason| (reason, line)).or(restriction));
+        }
+        found.extend(
+            file.refusals
+                .iter()
+                .filter_map(|(line, pattern)| Some((of_denial(line, pattern.is_some())?, line))),
+        );
+        found.extend(
+            file.rewrites.iter().flatten().filter_map(|rule| Some((of_rewrite(rule)?, &rule.line))),
+        );
+        found.extend(file.conditional.iter().map(|line| (Reason::Conditional, line)));
+        found.extend(file.others.iter().map(|line| (Reason::NoProtection, line)));
+        found
     }
+}
 
-    #[test]
-    fn a_directory_that_opens_some_files_again_stays_open() {
-        let text =
-            "Require all denied\n<FilesMatch \"\\.png$\">\nRequire all granted\n</FilesMatch>";
-        assert!(denied_by(&[("theme/.htaccess", text), ("theme/a.png", "")]).is_empty());
+/// Returns the words in the patterns of all rules. `ya?ml` gives `yaml` and `yml`.
+fn words(site: &Site<'_>) -> BTreeSet<String> {
+    let of_file = |file: &Htaccess| {
+        let sections = file.sections.iter().filter_map(|section| section.pattern.as_ref());
+        let refusals = file.refusals.iter().filter_map(|(_, pattern)| pattern.as_ref());
+        let rewrites =
+            file.rewrites.iter().flatten().filter_map(|rule| rule.pattern.regex.as_ref());
+        Vec::from_iter(
+            sections.chain(refusals).chain(rewrites).map(|pattern| pattern.as_str().to_owned()),
+        )
+    };
+    let mut words = BTreeSet::new();
+    for pattern in site.files.values().flat_map(of_file) {
+        let mut short = String::new();
+        pattern.chars().for_each(|sign| {
+            if sign == '?' && short.ends_with(char::is_alphanumeric) {
+                _ = short.pop()
+            } else {
+                short.push(sign)
+            }
+        });
+        for text in [pattern.replace('?', ""), short] {
+            let parts =
+                text.split(|sign: char| !sign.is_ascii_alphanumeric() && !"_-".contains(sign));
+            words.extend(parts.filter(|word| word.len() > 1).map(str::to_owned));
+        }
     }
+    words.into_iter().take(WORDS_MAX).collect()
+}
+
+/// Returns the directories that a rule refuses by name, whether the project has them or not. A rewritten one could be a route.
+fn later_directories(site: &Site<'_>, words: &BTreeSet<String>) -> Vec<PathBuf> {
+    let is_refused = |directory: &Path| {
+        site.refusal(&directory.join("a1.dat")).is_some_and(|(own, line)| {
+            let mut rewrites =
+                site.files.get(own).into_iter().flat_map(|file| file.rewrites.iter().flatten());
+            !rewrites.any(|rule| rule.line == *line && rule.action != Action::Refuse)
+        })
+    };
+    let parents = site.files.keys().filter(|parent| !is_refused(&parent.join("a1")));
+    parents
+        .flat_map(|parent| words.iter().map(|word| parent.join(word)))
+        .filter(|directory| is_refused(directory))
+        .collect()
+}
+
+/// Returns whether the site closes a path by itself.
+fn is_hidden(path: &Path) -> bool {
+    path.iter().any(|name| name.as_encoded_bytes().starts_with(b"."))
+}
+
+/// Returns whether a rule is only about names that begin with a dot.
+fn is_for_hidden_names(line: &str) -> bool {
+    let mut arguments = line.split_whitespace().skip(1);
+    let pattern = arguments
+        .find(|argument| argument.contains('.'))
+        .unwrap_or_default()
+        .trim_start_matches('"');
+    let beginnings = [r"(^|/)\.", r"(?:^|/)\.", r"^\.", r"/\.", r"^/\."];
+    let after_dot = beginnings.iter().find_map(|beginning| pattern.strip_prefix(beginning));
+    let after_dot = after_dot.or_else(|| {
+        pattern.strip_prefix('.').filter(|_| line.to_ascii_lowercase().starts_with("<files "))
+    });
+    after_dot.is_some_and(|rest| !rest.split('(').next().unwrap_or_default().contains('|'))
 }

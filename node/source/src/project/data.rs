@@ -1,6 +1,6 @@
 //! Directories in which an application keeps data, by what the project declares for containers and for git.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::declared::{Declared, joined};
 use super::dependencies::Dependencies;
@@ -9,11 +9,30 @@ use super::image::Candidate;
 use super::proposal::Proposal;
 
 /// Names of directories that git ignores because they hold data.
-const NAMES: [&str; 9] =
-    ["data", "var", "db", "storage", "uploads", "upload", "media", "attachments", "instance"];
+const NAMES: [&str; 10] = [
+    "data",
+    "var",
+    "db",
+    "storage",
+    "files",
+    "uploads",
+    "upload",
+    "media",
+    "attachments",
+    "instance",
+];
 
-/// Files that make a directory a part of the program.
-const CODE: &str = "*.py *.js *.ts *.rb *.php *.go *.sql *.json";
+/// Extensions of the files that make a directory a part of the program.
+const CODE: [&str; 27] = [
+    "cjs", "cs", "erb", "ex", "exs", "go", "java", "js", "json", "jsx", "kt", "lua", "mjs", "php",
+    "pl", "prisma", "py", "rake", "rb", "rs", "scala", "sh", "sql", "svelte", "ts", "tsx", "vue",
+];
+
+/// Entries of a directory that are searched for code without git.
+const ENTRIES_MAX: usize = 10_000;
+
+/// Bytes of an `index.php` that only keeps a web server from listing its directory.
+const PLACEHOLDER_BYTES_MAX: u64 = 100;
 
 /// Directories that a build fills. A volume would hide those of the next release.
 const BUILT: [&str; 6] = ["node_modules", "static", "staticfiles", "assets", "bundle", "dist"];
@@ -27,9 +46,44 @@ pub(super) fn is_for_data(path: &str) -> bool {
     path.rsplit('/').next().is_some_and(|name| NAMES.contains(&name))
 }
 
-fn has_code(project: &Project, directory: &str) -> bool {
-    let files = CODE.split(' ').flat_map(|name| project.find(&format!("{directory}/{name}")));
-    files.into_iter().any(|file| project.tracks(&file))
+/// Returns a file with code below a directory, at any depth, that git tracks or would add.
+fn code_in(project: &Project, directory: &str) -> Option<PathBuf> {
+    let is_code = |file: &PathBuf| {
+        let is_placeholder = file.ends_with("index.php")
+            && project
+                .0
+                .join(file)
+                .metadata()
+                .is_ok_and(|found| found.len() <= PLACEHOLDER_BYTES_MAX);
+        file.extension().is_some_and(|own| CODE.iter().any(|code| own == *code)) && !is_placeholder
+    };
+    let full = project.0.join(directory);
+    // A downloaded archive has no repository, and its `.gitignore` still tells code from data.
+    let unpacked = || {
+        let mut walk = ignore::WalkBuilder::new(&full);
+        let entries = walk.require_git(false).git_global(false).build().flatten().take(ENTRIES_MAX);
+        entries
+            .filter_map(|entry| Some(entry.path().strip_prefix(&full).ok()?.to_owned()))
+            .collect()
+    };
+    let files = full.is_dir().then(|| crate::git::files(&full).unwrap_or_else(unpacked))?;
+    files.iter().map(|file| Path::new(directory).join(file)).find(is_code)
+}
+
+pub(super) fn has_code(project: &Project, directory: &str) -> bool {
+    code_in(project, directory).is_some()
+}
+
+/// Returns the outermost directories below `directory` that have no code.
+fn without_code(project: &Project, directory: &str) -> Vec<String> {
+    let inner = project.find(&format!("{directory}/*")).into_iter();
+    let inner = inner
+        .filter(|path| project.0.join(path).symlink_metadata().is_ok_and(|found| found.is_dir()));
+    inner
+        .flat_map(
+            |path| if has_code(project, &path) { without_code(project, &path) } else { vec![path] },
+        )
+        .collect()
 }
 
 /// Returns whether a volume would hide the code of later releases.
@@ -70,19 +124,35 @@ pub(super) fn ignored(project: &Project) -> Vec<String> {
         {
             let Some(path) = joined(parent, line) else { continue };
             let parts = Vec::from_iter(path.split('/'));
-            let Some(last) = parts.iter().position(|part| NAMES.contains(part)) else { continue };
-            let directory = parts.get(..=last).unwrap_or_default().join("/");
-            if !has_code(project, &directory)
-                && (has_database || project.0.join(&directory).is_dir())
-            {
-                found.push(directory);
-            }
+            let named = parts.iter().enumerate().filter(|(_, part)| NAMES.contains(part));
+            let mut directories =
+                named.map(|(last, _)| parts.get(..=last).unwrap_or_default().join("/"));
+            let directory = directories.find(|directory| !has_code(project, directory));
+            found.extend(
+                directory.filter(|directory| has_database || project.0.join(directory).is_dir()),
+            );
         }
     }
     found
 }
 
 impl Proposal {
+    /// Narrows each directory of a framework's `persist` that has code in this project. Later releases could not change that code.
+    pub(super) fn spare_code(&mut self, project: &Project) {
+        for path in std::mem::take(&mut self.all.persist) {
+            let Some(file) = code_in(project, &path) else {
+                self.all.persist.push(path);
+                continue;
+            };
+            self.all.persist.extend(without_code(project, &path));
+            self.all.keeps_files = true;
+            self.all.warns.push(format!(
+                "{path} is not in --persist as a whole, because that would hide later changes of {}. Add each directory below it in which the application writes",
+                file.display()
+            ));
+        }
+    }
+
     /// Adds the directories with data to `persist`, and names the volumes that have no place in the project.
     pub(super) fn find_data(
         &mut self,

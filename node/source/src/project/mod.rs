@@ -5,6 +5,7 @@
 //! * `frameworks/`: an entry for each kind; `knowledge`: their form; `recognition`: applies them to the project's `files`
 //! * `proposal`: the file; `findings`: what a person must know about it; [`setup`]: the commands for its group
 
+mod closed;
 mod data;
 mod declared;
 mod dependencies;
@@ -132,6 +133,7 @@ pub fn propose(
                 ))
             })?;
             proposal.prefer(&project, &declared, &candidates);
+            proposal.spare_code(&project);
             proposal.find_data(&project, &declared, candidates.first());
             proposal.require_php(&project);
             proposal.warn_of_migrations(&project);

@@ -392,7 +392,8 @@ impl Proposal {
             .persist
             .iter()
             .chain(&ignored)
-            .filter(|it| kept.is_empty() && !has_word(it, &["log", "logs", "env", "php"]));
+            .filter(|it| kept.is_empty() && !has_word(it, &["log", "logs", "env", "php"]))
+            .filter(|path| !data::has_code(project, path));
         let (files, directories): (Vec<_>, Vec<_>) =
             guessed.partition(|it| Path::new(it).extension().is_some());
         kept.extend(

@@ -1,17 +1,14 @@
 //! Proposed `baton.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use baton_protocol::baton_toml::runtime::Tool;
-use baton_protocol::baton_toml::site::{CLOSED_MAX, closes};
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
 
 use super::declared::Build;
 use super::knowledge::{Kind, Rule};
-use crate::contents::Contents;
-use crate::htaccess;
 
 /// Paths that no release needs: secrets, logs and the settings of editors. Names without a slash count at any depth.
 const ALWAYS_EXCLUDED: [&str; 7] =
@@ -81,7 +78,7 @@ fn is_scheduler(command: &str) -> bool {
         || has(&["clockwork", "clock.py", "rqscheduler", "resque:scheduler", "schedule:work"])
 }
 
-fn matcher<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Gitignore {
+pub(super) fn matcher<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Gitignore {
     let mut builder = GitignoreBuilder::new("");
     patterns.into_iter().for_each(|it| _ = builder.add_line(None, it));
     builder.build().unwrap_or_else(|_| Gitignore::empty())
@@ -201,43 +198,7 @@ impl Proposal {
         }
     }
 
-    /// Closes what the `.htaccess` files of a PHP project close for Apache.
-    pub(super) fn close_denied(&mut self, directory: &Path) {
-        if self.kind() != Kind::Files || self.all.user.is_none() {
-            return;
-        }
-        let excluded = matcher(&self.excluded());
-        let mut files = Contents::all_of(directory).files;
-        files.retain(|file| !excluded.matched_path_or_any_parents(file, false).is_ignore());
-        let (mut denied, all) = (htaccess::denied(directory, &files), &mut self.all);
-        let has_index = |root: &&str| directory.join(root).join("index.php").is_file();
-        let root = all
-            .root
-            .as_deref()
-            .or_else(|| ["public", "webroot", "web"].into_iter().find(has_index));
-        // Beside the root, only what the top of the project closes is worth a line: it holds again after a rollback to a wider root.
-        denied.retain(|path| {
-            root.is_none_or(|root| {
-                !closes(path, root)
-                    && (path.starts_with(&format!("{root}/"))
-                        || !path.contains('/') && all.root.is_some())
-            }) && !all.closed.iter().any(|entry| closes(entry, path))
-        });
-        denied.sort_by_key(|path| path.matches('/').count());
-        let room = CLOSED_MAX.saturating_sub(all.closed.len());
-        if denied.len() > room {
-            all.warns.push(format!(
-                ".htaccess closes {} paths, and closed under [files] has room for {room}. Replace some by patterns, such as **/*.txt. baton deploy names the others",
-                denied.len()
-            ));
-        }
-        if !denied.is_empty() {
-            all.assumes.push("no visitor needs the paths of closed under [files], which are those that .htaccess denies".to_owned());
-        }
-        all.closed.extend(denied.into_iter().take(room));
-    }
-
-    fn excluded(&self) -> Vec<String> {
+    pub(super) fn excluded(&self) -> Vec<String> {
         // This keeps them on the laptop. What the image gets is the matter of `.dockerignore`.
         if self.kind() == Kind::Image {
             return ALWAYS_EXCLUDED

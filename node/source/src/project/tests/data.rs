@@ -92,3 +92,52 @@ fn flask_is_known_by_its_dependency_and_keeps_no_package_for_its_logs() {
     ]);
     assert!(file.contains("\"wsgi:app\"") && !create.contains("--persist"), "{create}\n{file}");
 }
+
+/// Returns the command that creates the group, and the findings, for a project whose files git tracks.
+fn said_in_git(files: &[(&str, &str)]) -> [String; 2] {
+    let (_root, directory) = project(files);
+    for arguments in [["init", "--quiet"], ["add", "--all"]] {
+        let status =
+            std::process::Command::new("git").current_dir(&directory).args(arguments).status();
+        assert!(status.unwrap().success());
+    }
+    let proposal = propose(&directory, None, Wanted::Best).unwrap();
+    let setup = setup(&proposal);
+    [setup.commands[0].clone(), proposal.findings(&setup).join("\n")]
+}
+
+#[test]
+fn directory_with_migrations_is_not_persisted_and_that_of_uploads_is() {
+    let [create, _] = said_in_git(&[
+        ("config.ru", ""),
+        ("config/application.rb", ""),
+        ("db/migrate/001_setup.rb", ""),
+        ("files/delete.me", ""),
+        (".gitignore", "/db/*.db\n/db/*.sqlite3\n/files/*\n"),
+    ]);
+    assert!(create.contains("--persist log,storage,files "), "{create}");
+}
+
+#[test]
+fn directory_of_a_framework_is_narrowed_if_it_has_code() {
+    let [create, findings] = said_in_git(&[
+        ("config.ru", ""),
+        ("config/application.rb", ""),
+        ("storage/adapters/s3/client.rb", ""),
+        ("storage/blobs/.keep", ""),
+    ]);
+    assert!(create.contains("--persist log,storage/blobs "), "{create}");
+    assert!(findings.contains("storage/adapters/s3/client.rb"), "{findings}");
+}
+
+#[test]
+fn rewritten_directory_is_closed_and_other_rules_are_named() {
+    let rules = "RewriteRule ^drafts/ index.php [L]\nRewriteRule ^data/(?!public) - [F]\n";
+    let [_, findings, file] =
+        said(&[("index.php", "<?php"), ("drafts/plan.txt", ""), (".htaccess", rules)]);
+    assert!(
+        file.lines().any(|line| line.starts_with("closed") && line.contains("\"drafts\"")),
+        "{file}"
+    );
+    assert!(findings.contains("nginx ignores .htaccess, line 2 `RewriteRule ^data/"), "{findings}");
+}

@@ -1,0 +1,346 @@
+//! Reader of the directives in a `.htaccess` that decide whether Apache sends a file.
+
+use regex_lite::{Regex, RegexBuilder};
+
+/// Directives that need no counterpart in baton's site.
+const HARMLESS: [&str; 12] = [
+    "adddefaultcharset",
+    "addoutputfilterbytype",
+    "addtype",
+    "authname",
+    "authtype",
+    "authuserfile",
+    "directoryindex",
+    "indexignore",
+    "options",
+    "rewritebase",
+    "rewriteengine",
+    "satisfy",
+];
+
+/// Line of a `.htaccess`, for messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Line {
+    /// Number of the line, from 1.
+    pub number: usize,
+    /// Text of the line.
+    pub text: String,
+}
+
+/// Directives of one file.
+#[derive(Default)]
+pub(super) struct Htaccess {
+    /// Access to the whole directory.
+    pub access: Access,
+    /// `<Files>` and `<FilesMatch>` sections.
+    pub sections: Vec<Section>,
+    /// `RewriteRule`s in their order. A file with `RewriteEngine` replaces the rules of the directories above it.
+    pub rewrites: Option<Vec<Rewrite>>,
+    /// `Redirect` and `RedirectMatch` with an error status. Their patterns are for the path of the URL.
+    pub refusals: Vec<(Line, Option<Regex>)>,
+    /// Denials that depend on the client or the method.
+    pub conditional: Vec<Line>,
+    /// Directives that protect no file.
+    pub others: Vec<Line>,
+}
+
+/// Section for the files with certain names.
+pub(super) struct Section {
+    pub line: Line,
+    /// `None` if only PCRE can read the pattern.
+    pub pattern: Option<Regex>,
+    pub access: Access,
+}
+
+/// Directives for access, in the syntax of Apache 2.2 and of 2.4.
+#[derive(Default)]
+pub(super) struct Access {
+    /// `Order allow,deny`, which denies by default.
+    denies_by_default: Option<Line>,
+    denies_all: Option<Line>,
+    allows_all: bool,
+    /// Demand for a password or an address.
+    pub restriction: Option<Line>,
+}
+
+/// `RewriteRule` with its conditions.
+pub(super) struct Rewrite {
+    pub line: Line,
+    pub pattern: Pattern,
+    /// Each of these lists must have a condition that holds.
+    pub conditions: Vec<Vec<Condition>>,
+    pub action: Action,
+}
+
+/// Regular expression that `!` may negate.
+pub(super) struct Pattern {
+    /// `None` if only PCRE can read it.
+    pub regex: Option<Regex>,
+    pub is_negated: bool,
+    pub text: String,
+}
+
+/// `RewriteCond`, for a request whose path is that of an existing file.
+pub(super) enum Condition {
+    Fixed(bool),
+    /// Pattern for the path of the URL.
+    Url(Pattern),
+    /// Pattern for a group of the rule's own pattern.
+    Capture(usize, Pattern),
+    /// The result depends on more than the path.
+    Unknown,
+}
+
+/// Effect of a `RewriteRule`.
+#[derive(PartialEq, Eq)]
+pub(super) enum Action {
+    /// The next rule gets the request.
+    Continue,
+    /// Apache sends the file.
+    Stop,
+    /// Apache answers with an error.
+    Refuse,
+    /// This script, page or URL answers in place of the file.
+    Replace(String),
+    /// The request moves to a path that depends on its own.
+    Move,
+}
+
+impl Access {
+    /// Returns `Some(Err(..))` with the line that closes the files, `Some(Ok(()))` if they are opened, and `None` if nothing is said.
+    pub fn verdict(&self) -> Option<Result<(), &Line>> {
+        match (&self.denies_all, &self.denies_by_default, self.allows_all) {
+            (Some(line), Some(_), _) | (Some(line), None, false) => Some(Err(line)),
+            (None, Some(line), false) => Some(Err(line)),
+            (_, _, allows_all) => {
+                self.restriction.as_ref().map(Err).or(allows_all.then_some(Ok(())))
+            }
+        }
+    }
+}
+
+impl Pattern {
+    fn new(text: &str, ignores_case: bool) -> Self {
+        let bare = text.strip_prefix('!');
+        let own = bare.unwrap_or(text);
+        Self { regex: regex(own, ignores_case), is_negated: bare.is_some(), text: own.to_owned() }
+    }
+
+    /// Returns `None` if the pattern cannot be read.
+    pub fn matches(&self, text: &str) -> Option<bool> {
+        Some(self.regex.as_ref()?.is_match(text) != self.is_negated)
+    }
+}
+
+fn regex(text: &str, ignores_case: bool) -> Option<Regex> {
+    RegexBuilder::new(text).case_insensitive(ignores_case).build().ok()
+}
+
+/// Splits a line at white space outside of quotes.
+fn arguments(line: &str) -> Vec<&str> {
+    let (mut all, mut rest) = (Vec::new(), line.trim());
+    while !rest.is_empty() {
+        let quoted =
+            ['"', '\''].into_iter().find_map(|quote| rest.strip_prefix(quote)?.split_once(quote));
+        let (argument, after) =
+            quoted.or_else(|| rest.split_once(char::is_whitespace)).unwrap_or((rest, ""));
+        all.push(argument);
+        rest = after.trim_start();
+    }
+    all
+}
+
+/// Returns the flags of a rule or a condition, in capitals.
+fn flags(arguments: &[&str]) -> Vec<String> {
+    let text = arguments.concat().to_ascii_uppercase();
+    text.trim_matches(['[', ']']).split(',').map(str::to_owned).collect()
+}
+
+fn has_flag(flags: &[String], names: &[&str]) -> bool {
+    flags.iter().any(|flag| names.contains(&flag.as_str()))
+}
+
+fn is_error(status: &str) -> bool {
+    status.eq_ignore_ascii_case("gone") || status.parse::<u16>().is_ok_and(|code| code >= 400)
+}
+
+impl Condition {
+    fn new(subject: &str, pattern: &str, flags: &[String]) -> Self {
+        let expression = Pattern::new(pattern, has_flag(flags, &["NC", "NOCASE"]));
+        let is_file = matches!(
+            subject,
+            "%{REQUEST_FILENAME}" | "%{SCRIPT_FILENAME}" | "%{DOCUMENT_ROOT}%{REQUEST_URI}"
+        );
+        match (
+            expression.text.as_str(),
+            subject.strip_prefix('$').and_then(|group| group.parse().ok()),
+        ) {
+            ("-f" | "-s" | "-F", _) if is_file => Self::Fixed(!expression.is_negated),
+            ("-d" | "-l" | "-L" | "-h", _) if is_file => Self::Fixed(expression.is_negated),
+            (text, _) if text.starts_with(['-', '=', '<', '>']) => Self::Unknown,
+            (_, Some(group)) => Self::Capture(group, expression),
+            _ if is_file || subject == "%{REQUEST_URI}" => Self::Url(expression),
+            _ => Self::Unknown,
+        }
+    }
+}
+
+impl Action {
+    fn new(target: &str, flags: &[String]) -> Self {
+        let mut statuses = flags
+            .iter()
+            .filter_map(|flag| flag.strip_prefix("R=").or(flag.strip_prefix("REDIRECT=")));
+        let path = target.split('?').next().unwrap_or_default();
+        // A script gets what follows its name as an argument.
+        let path = path.split_inclusive(".php").next().unwrap_or_default();
+        if has_flag(flags, &["F", "FORBIDDEN", "G", "GONE"]) || statuses.any(is_error) {
+            Self::Refuse
+        } else if target == "-" || target == "$0" {
+            if has_flag(flags, &["L", "LAST", "END"]) { Self::Stop } else { Self::Continue }
+        } else if let path = path.replace("%{ENV:BASE}", "")
+            && !path.contains(['$', '%'])
+        {
+            Self::Replace(path)
+        } else {
+            Self::Move
+        }
+    }
+}
+
+/// Kind of an open section.
+#[derive(PartialEq, Eq)]
+enum Nesting {
+    Plain,
+    Files,
+    /// The directives hold for some requests alone.
+    Conditional,
+    /// The directives are for an Apache without `mod_rewrite`.
+    Unused,
+}
+
+/// Returns the lines that are no comments. A backslash joins a line to the next.
+fn lines(text: &str) -> Vec<Line> {
+    let (mut all, mut continues) = (Vec::<Line>::new(), false);
+    for (index, text) in text.lines().map(str::trim).enumerate() {
+        let own = text.strip_suffix('\\');
+        match all.last_mut().filter(|_| continues) {
+            Some(line) => line.text += own.unwrap_or(text),
+            None => all.push(Line { number: index + 1, text: own.unwrap_or(text).to_owned() }),
+        }
+        continues = own.is_some();
+    }
+    all.retain(|line| !line.text.is_empty() && !line.text.starts_with('#'));
+    all
+}
+
+impl Htaccess {
+    pub fn parse(text: &str) -> Self {
+        let (mut file, mut open) = (Self::default(), Vec::new());
+        let (mut conditions, mut is_alternative) = (Vec::<Vec<Condition>>::new(), false);
+        for line in lines(text) {
+            let text = line.text.clone();
+            if text.starts_with("</") {
+                open.pop();
+                continue;
+            }
+            if let Some(tag) = text.strip_prefix('<') {
+                open.push(file.open_section(line, &arguments(tag.trim_end_matches('>'))));
+                continue;
+            }
+            let all = arguments(&text);
+            let Some((name, rest)) = all.split_first().filter(|_| !open.contains(&Nesting::Unused))
+            else {
+                continue;
+            };
+            match (name.to_ascii_lowercase().as_str(), rest) {
+                ("order" | "allow" | "deny" | "require", _) => file.add_access(line, &open),
+                ("rewritecond", [subject, pattern, rest @ ..]) => {
+                    let flags = flags(rest);
+                    let condition = Condition::new(subject, pattern, &flags);
+                    match conditions.last_mut().filter(|_| is_alternative) {
+                        Some(alternatives) => alternatives.push(condition),
+                        None => conditions.push(vec![condition]),
+                    }
+                    is_alternative = has_flag(&flags, &["OR", "ORNEXT"]);
+                }
+                ("rewriterule", [pattern, target, rest @ ..]) => {
+                    let (flags, mut conditions) = (flags(rest), std::mem::take(&mut conditions));
+                    conditions.extend(
+                        open.contains(&Nesting::Conditional).then(|| vec![Condition::Unknown]),
+                    );
+                    let pattern = Pattern::new(pattern, has_flag(&flags, &["NC", "NOCASE"]));
+                    let action = Action::new(target, &flags);
+                    file.rewrites.get_or_insert_default().push(Rewrite {
+                        line,
+                        pattern,
+                        conditions,
+                        action,
+                    });
+                }
+                ("rewriteengine", _) => _ = file.rewrites.get_or_insert_default(),
+                ("redirectmatch", [status, pattern, ..]) if is_error(status) => {
+                    file.refusals.push((line, regex(pattern, false)));
+                }
+                ("redirect", [status, path, ..]) if is_error(status) => {
+                    let pattern =
+                        format!("^{}(/|$)", regex_lite::escape(path.trim_end_matches('/')));
+                    file.refusals.push((line, regex(&pattern, false)));
+                }
+                (name, _) if HARMLESS.contains(&name) => {}
+                _ => file.others.push(line),
+            }
+        }
+        file
+    }
+
+    fn open_section(&mut self, line: Line, tag: &[&str]) -> Nesting {
+        let Some((name, rest)) = tag.split_first() else { return Nesting::Plain };
+        let has_get = rest.iter().any(|method| method.eq_ignore_ascii_case("GET"));
+        let pattern = match (name.to_ascii_lowercase().as_str(), rest) {
+            ("filesmatch", [pattern]) | ("files", ["~", pattern]) => regex(pattern, false),
+            ("files", [name]) => {
+                let pattern = regex_lite::escape(name).replace(r"\*", ".*").replace(r"\?", ".");
+                regex(&format!("^{pattern}$"), false)
+            }
+            ("files" | "filesmatch", _) => None,
+            ("limit", _) if !has_get => return Nesting::Conditional,
+            ("limitexcept", _) if has_get => return Nesting::Conditional,
+            ("if" | "elseif" | "else", _) => return Nesting::Conditional,
+            ("ifmodule", [module]) if module.starts_with('!') && module.contains("rewrite") => {
+                return Nesting::Unused;
+            }
+            _ => return Nesting::Plain,
+        };
+        self.sections.push(Section { line, pattern, access: Access::default() });
+        Nesting::Files
+    }
+
+    fn add_access(&mut self, line: Line, open: &[Nesting]) {
+        let lower = line.text.to_ascii_lowercase().replace(", ", ",");
+        let words = Vec::from_iter(lower.split_whitespace());
+        let grants =
+            matches!(words.as_slice(), ["allow", "from", "all"] | ["require", "all", "granted"]);
+        let access = match self.sections.last_mut().filter(|_| open.contains(&Nesting::Files)) {
+            Some(section) => &mut section.access,
+            None => &mut self.access,
+        };
+        match words.as_slice() {
+            ["order" | "allow", ..] if open.contains(&Nesting::Conditional) => {}
+            _ if open.contains(&Nesting::Conditional) => {
+                self.conditional.extend((!grants).then_some(line))
+            }
+            _ if grants => access.allows_all = true,
+            ["order", "allow,deny"] => access.denies_by_default = Some(line),
+            ["order", ..] => {}
+            ["deny", "from", "all"] | ["require", "all", "denied"] => {
+                access.denies_all = Some(line)
+            }
+            ["deny", ..] | ["require", "not", ..] => self.conditional.push(line),
+            // Other clients get in too, unless a further line denies them.
+            ["allow", ..] if access.denies_all.is_none() && access.denies_by_default.is_none() => {
+                self.conditional.push(line)
+            }
+            _ => access.restriction = Some(line),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+use super::*;
+
+/// Returns the entries for `closed`, and the reason and line number of each gap.
+fn reviewed(root: &str, files: &[(&str, &str)]) -> (Vec<String>, Vec<(Reason, usize)>) {
+    let directory = tempfile::tempdir().unwrap();
+    for (path, text) in files {
+        let path = directory.path().join(path);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+    let paths = Vec::from_iter(files.iter().map(|(path, _)| PathBuf::from(path)));
+    let Review { closed, gaps } = review(directory.path(), root, &paths);
+    (closed, gaps.into_iter().map(|gap| (gap.reason, gap.line.number)).collect())
+}
+
+/// Reviews a project with one `.htaccess` at its top.
+fn with_rules(rules: &str) -> (Vec<String>, Vec<(Reason, usize)>) {
+    let files =
+        ["index.php", "drafts/plan.txt", "drafts/old/a.txt", "css/site.css"].map(|path| (path, ""));
+    reviewed("", &[&[(".htaccess", rules)], files.as_slice()].concat())
+}
+
+#[test]
+fn directories_rewrite_rules_and_names_are_found() {
+    let top = "RewriteRule ^/?(\\.git|bin|vendor|cache)/ - [F]\nRewriteCond %{HTTP_HOST} x\nRewriteRule ^js - [F]\n\
+               <FilesMatch \"\\.ya?ml$\">\n Require all denied\n</FilesMatch>\n<Limit PUT>\nDeny from all\n</Limit>";
+    let files = [
+        (".htaccess", top),
+        ("temp/.htaccess", "<IfModule mod_authz_core.c>\r\nRequire all denied\r\n</IfModule>"),
+        ("temp/inner/.htaccess", "Deny from all"),
+        ("bin/update.sh", ""),
+        ("vendor/a/b.php", ""),
+        ("js/app.js", ""),
+        ("js/build.yml", ""),
+        ("index.php", ""),
+    ];
+    let (closed, gaps) = reviewed("", &files);
+    assert_eq!(closed, ["**/*.yaml", "**/*.yml", "bin", "cache", "temp", "vendor"]);
+    assert_eq!(gaps, [(Reason::Conditional, 3), (Reason::Conditional, 8)]);
+}
+
+#[test]
+fn each_way_to_hide_a_directory_closes_it() {
+    for rules in [
+        "RewriteRule ^drafts/ index.php [L]",
+        "RewriteRule ^drafts/(.*) /index.php?page=$1 [L,QSA]",
+        "RewriteRule \"^drafts/(.*)$\" index.php/$1",
+        "rewriterule ^DRAFTS/ error [R=301, NC]",
+        "RewriteRule ^drafts/ - [gone]",
+        "RewriteRule ^drafts/ \\\n  - [R=404,L]",
+        "RewriteCond %{REQUEST_URI} ^/other/ [OR]\nRewriteCond %{REQUEST_URI} ^/drafts/\nRewriteRule .* - [F]",
+        "RewriteCond %{REQUEST_FILENAME} -f\nRewriteRule ^drafts/ index.php [L]",
+        "RedirectMatch 404 ^/drafts/",
+        "Redirect 403 /drafts",
+        "RewriteRule (^|/)\\.(?!well-known\\/) index.php [L]\nRewriteRule ^drafts/(.*) index.php [L]",
+    ] {
+        assert_eq!(with_rules(rules), (vec!["drafts".to_owned()], vec![]), "{rules}");
+    }
+}
+
+#[test]
+fn front_controller_closes_only_the_files_that_apache_does_not_send() {
+    let usual = "RewriteCond %{REQUEST_FILENAME} !-f\nRewriteCond %{REQUEST_FILENAME} !-d\nRewriteRule . /index.php [L]";
+    let early = "RewriteCond %{REQUEST_FILENAME} -f\nRewriteRule ^ - [L]\nRewriteRule ^ %{ENV:BASE}/index.php [L]";
+    assert_eq!(with_rules(usual), (vec![], vec![]));
+    assert_eq!(with_rules(early), (vec![], vec![]));
+    let listed = "RewriteCond $1 !^(index\\.php|css)\nRewriteRule ^(.*)$ /index.php/$1 [L]";
+    assert_eq!(with_rules(listed).0, ["drafts"]);
+}
+
+#[test]
+fn rules_that_are_not_carried_over_are_named() {
+    for (rules, gap) in [
+        ("RewriteRule ^drafts/(?!public/) index.php [L]", (Reason::Unreadable, 1)),
+        (
+            "RewriteCond %{REMOTE_ADDR} !^10\\.\nRewriteRule ^drafts/ - [F]",
+            (Reason::Conditional, 2),
+        ),
+        ("RewriteRule ^drafts/.*\\.txt$ - [F]", (Reason::LaterFiles, 1)),
+        ("<Files secret.ini>\nDeny from all\n</Files>", (Reason::LaterFiles, 1)),
+        ("AuthType Basic\nRequire valid-user", (Reason::WholeSite, 2)),
+        ("RewriteRule ^api/ index.php [L]", (Reason::NoProtection, 1)),
+        ("RewriteRule ^old/(.*) /new/$1 [R=301]", (Reason::NoProtection, 1)),
+        ("Header set X-Frame-Options DENY", (Reason::NoProtection, 1)),
+    ] {
+        assert_eq!(with_rules(rules).1, [gap], "{rules}");
+    }
+    assert!(with_rules("RewriteRule ^api/ index.php [L]").0.is_empty());
+}
+
+#[test]
+fn password_or_address_closes_a_directory_and_is_named() {
+    for (rules, number) in [
+        ("AuthType Basic\nRequire valid-user", 2),
+        ("Order deny,allow\nDeny from all\nAllow from 10.0.0.1", 3),
+    ] {
+        let found =
+            reviewed("", &[("index.php", ""), ("admin/.htaccess", rules), ("admin/index.php", "")]);
+        assert_eq!(
+            found,
+            (vec!["admin".to_owned()], vec![(Reason::Restriction, number)]),
+            "{rules}"
+        );
+    }
+}
+
+#[test]
+fn directory_that_opens_some_files_again_keeps_only_the_others_closed() {
+    let rules = "Order allow,deny\n<FilesMatch \"\\.webp$\">\nAllow from all\n</FilesMatch>";
+    let found =
+        reviewed("", &[("index.php", ""), ("theme/.htaccess", rules), ("theme/page.twig", "")]);
+    assert_eq!(found, (vec!["theme/page.twig".to_owned()], vec![(Reason::LaterFiles, 1)]));
+}
+
+#[test]
+fn rules_above_the_root_do_not_close_the_site() {
+    for rules in ["Require all denied", "RewriteRule .* public/index.php [L]"] {
+        let found = reviewed(
+            "public",
+            &[(".htaccess", rules), ("public/index.php", ""), ("public/a.css", "")],
+        );
+        assert_eq!(found, (vec![], vec![]), "{rules}");
+    }
+}

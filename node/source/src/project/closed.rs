@@ -1,0 +1,109 @@
+//! Part of a proposal that replaces the `.htaccess` files of a project.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use baton_protocol::baton_toml::site::{ANY_DIRECTORY, CLOSED_MAX, closes};
+use baton_protocol::text::shorten;
+
+use super::knowledge::Kind;
+use super::proposal::{Proposal, matcher};
+use crate::contents::Contents;
+use crate::htaccess::{self, Gap, Reason};
+
+/// Rules of one file and one reason whose text is shown. The others get their line number alone.
+const QUOTED_MAX: usize = 3;
+
+/// Bytes of a rule that are shown.
+const QUOTE_BYTES_MAX: usize = 70;
+
+impl Proposal {
+    /// Closes what the `.htaccess` files of a site close for Apache, and names the other rules.
+    pub(super) fn close_denied(&mut self, directory: &Path) {
+        if self.kind() != Kind::Files {
+            return;
+        }
+        let excluded = matcher(&self.excluded());
+        let mut files = Contents::all_of(directory).files;
+        // An excluded directory may come back as a path of `persist`, and its `.htaccess` then still counts.
+        files.retain(|file| {
+            !excluded.matched_path_or_any_parents(file, false).is_ignore()
+                || file.ends_with(".htaccess")
+                    && self.all.persist.iter().any(|kept| file.starts_with(kept))
+        });
+        let all = &mut self.all;
+        let has_index =
+            |root: &&str| all.user.is_some() && directory.join(root).join("index.php").is_file();
+        let root = all
+            .root
+            .as_deref()
+            .or_else(|| ["public", "webroot", "web"].into_iter().find(has_index));
+        let htaccess::Review { closed: mut denied, mut gaps } =
+            htaccess::review(directory, root.unwrap_or_default(), &files);
+        let is_closed = |path: &str| all.closed.iter().any(|entry| closes(entry, path));
+        // Beside the root, only what the top of the project closes is worth a line: it holds again after a rollback to a wider root.
+        denied.retain(|path| {
+            root.is_none_or(|root| {
+                !closes(path, root)
+                    && (path.starts_with(&format!("{root}/"))
+                        || path.starts_with(ANY_DIRECTORY)
+                        || !path.contains('/') && all.root.is_some())
+            }) && !is_closed(path)
+        });
+        gaps.retain(|gap| !is_closed(&gap.file.to_string_lossy()));
+        denied.sort_by_key(|path| path.trim_start_matches(ANY_DIRECTORY).matches('/').count());
+        let room = CLOSED_MAX.saturating_sub(all.closed.len());
+        if denied.len() > room {
+            all.warns.push(format!(
+                ".htaccess closes {} paths, and closed under [files] has room for {room}. Replace some by patterns, such as **/*.txt. baton deploy names the others",
+                denied.len()
+            ));
+        }
+        if !denied.is_empty() {
+            all.assumes.push("no visitor needs the paths of closed under [files], which are those that .htaccess denies or rewrites".to_owned());
+        }
+        all.closed.extend(denied.into_iter().take(room));
+        let mut grouped = BTreeMap::<_, Vec<_>>::new();
+        for gap in &gaps {
+            grouped.entry((gap.reason, &gap.file)).or_default().push(gap);
+        }
+        for ((reason, file), gaps) in grouped {
+            let rules = format!("{}{}", file.display(), lines(&gaps));
+            let consequence = match reason {
+                Reason::WholeSite => "The whole site will be public. Protect it with --lines",
+                Reason::Unreadable => {
+                    "baton cannot read that. Add the paths that it protects to closed under [files]"
+                }
+                Reason::Conditional => {
+                    "That depends on the request. Add the paths that it protects to closed under [files], or use --lines"
+                }
+                Reason::LaterFiles => {
+                    "closed under [files] has only the files that exist now. Add a pattern for those that the application writes"
+                }
+                Reason::Restriction => {
+                    "closed under [files] lets nobody in there. To let some clients in, use --lines instead"
+                }
+                Reason::NoProtection => {
+                    self.unused.push(format!(
+                        "{rules}. If the site needs that, write it for nginx, and use --lines"
+                    ));
+                    continue;
+                }
+            };
+            all.warns.push(format!("nginx ignores {rules}. {consequence}"));
+        }
+    }
+}
+
+/// Names the lines of one file.
+fn lines(gaps: &[&Gap]) -> String {
+    let named = gaps.iter().filter(|gap| gap.line.number > 0).enumerate().map(|(index, gap)| {
+        match index < QUOTED_MAX {
+            true => {
+                format!(", line {} `{}`", gap.line.number, shorten(&gap.line.text, QUOTE_BYTES_MAX))
+            }
+            false => format!(", {}", gap.line.number),
+        }
+    });
+    named.collect()
+}
