@@ -45,8 +45,9 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
     let group = GroupOption { group: arguments.group.clone() }.among(&status.groups)?;
     let mut turns = Turns::of(&mesh, &status, &group).await?;
     let progress = Progress::of(&format!(
-        "{:?}",
-        (&status.mesh, &laptop.directory, &group, arguments.if_required, &arguments.command)
+        "{:?}{}",
+        (&status.mesh, &laptop.directory, &group, arguments.if_required, &arguments.command),
+        if arguments.upgrade { "--upgrade" } else { "" }
     ))?;
     turns.left.retain(|server| progress.servers.get(server) != Some(&Turn::Done));
     let total = turns.total;
@@ -81,7 +82,8 @@ pub async fn run(shared: &Shared, arguments: &Arguments) -> Outcome {
             ("--reboot", arguments.reboot),
             ("--if-required", arguments.if_required),
             ("--resume", has_failed),
-            ("--", !arguments.reboot),
+            ("--upgrade", arguments.upgrade),
+            ("--", !arguments.command.is_empty()),
         ];
         let words = [
             "guard".to_owned(),

@@ -1,4 +1,4 @@
-//! `baton guard`: runs a command, or a reboot, while this server is out of service.
+//! `baton guard`: runs a command, an update of packages or a reboot while this server is out of service.
 
 mod all;
 mod progress;
@@ -14,15 +14,17 @@ use baton_protocol::fleet::maintenance::WorkState;
 use baton_protocol::id::GroupName;
 use baton_protocol::text;
 use baton_protocol::trust::certificate::MemberRole;
+use baton_provision::preparation::apt;
 use baton_service::adopted::changes;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
+use tokio::task::block_in_place;
 
 use crate::maintenance::Work;
 use crate::maintenance::permit::{finish, report_surely, resume_or_take_permit, take_permit};
 use crate::options::shared::Shared;
 use crate::options::value::parse_duration;
-use crate::terminal::output::tell_line;
+use crate::terminal::output::{print_line, tell_line};
 use crate::terminal::signals::Signals;
 
 /// Only words of `--if-required` on a server that stays as it is.
@@ -37,7 +39,9 @@ const WORK_BYTES_MAX: usize = 200;
 /// ready and in use again, and returns the permit. Rollouts, restarts and other maintenance share the caps. The server
 /// counts in all its groups and, if it votes, among the voters.
 ///
-///   baton guard -- apt-get -y install --only-upgrade nginx
+///   baton guard --upgrade
+///
+///   baton guard -- systemctl restart postgresql
 ///
 ///   baton guard --reboot
 ///
@@ -68,8 +72,11 @@ pub struct Arguments {
     /// Do nothing if no installed update needs a reboot.
     #[arg(long, requires = "reboot")]
     if_required: bool,
+    /// Install the updates of all packages with apt, without any question. Configuration files that you have edited stay.
+    #[arg(long, conflicts_with_all = ["command", "reboot"])]
+    upgrade: bool,
     /// Command to run, with its arguments.
-    #[arg(required_unless_present = "reboot", last = true)]
+    #[arg(required_unless_present_any = ["reboot", "upgrade"], last = true)]
     command: Vec<OsString>,
 }
 
@@ -77,6 +84,9 @@ impl Arguments {
     fn work(&self) -> Work {
         if self.reboot {
             return Work::Reboot;
+        }
+        if self.upgrade {
+            return Work::Described("update of packages".to_owned());
         }
         let words: Vec<_> = self.command.iter().map(|word| word.to_string_lossy()).collect();
         Work::Described(text::shorten(&words.join(" "), WORK_BYTES_MAX))
@@ -99,6 +109,10 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
     if arguments.reboot {
         reboot::confirm(shared, &server).await?;
     }
+    if arguments.upgrade {
+        let warning = block_in_place(apt::download_upgrades).map_err(Failed::refused)?;
+        warning.iter().for_each(|warning| tell_line(&format!("warning: {warning}")));
+    }
     // Only now, so that Ctrl-C ends the question.
     let mut signals = Signals::catch()?;
     changes::describe_hidden(&shared.data_dir, arguments.group.as_ref())
@@ -111,6 +125,21 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Result<ExitCode, Fail
     };
     if arguments.reboot {
         return reboot::run(shared, id, &server).await;
+    }
+    if arguments.upgrade {
+        return match block_in_place(apt::upgrade) {
+            Ok(summary) => {
+                print_line(&summary);
+                finish(shared, &mut signals, id, &server).await
+            }
+            Err(why) => {
+                let reason = "apt has failed".to_owned();
+                report_surely(shared, id, WorkState::Failed { reason }, &server).await?;
+                Err(Failed::error(format!(
+                    "{why}\n{server} stays out of service until: baton return {server}"
+                )))
+            }
+        };
     }
     match execute(&arguments.command, &mut signals).await {
         Ok(status) if status.success() => finish(shared, &mut signals, id, &server).await,

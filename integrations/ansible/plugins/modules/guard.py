@@ -20,6 +20,9 @@ options:
     description: Command as a list of words.
     type: list
     elements: str
+  upgrade:
+    description: Install the updates of all packages with apt, instead of a command. Edited configuration files stay.
+    type: bool
   group:
     description: Refuse to run the command if the server is not in this group.
     type: str
@@ -50,9 +53,9 @@ seealso:
 """
 
 EXAMPLES = r"""
-- name: Update nginx on one server after the other
+- name: Update the packages on one server after the other
   baton.mesh.guard:
-    command: apt-get -y install --only-upgrade nginx
+    upgrade: true
     group: web
     timeout: 12h
   register: update
@@ -102,14 +105,15 @@ def main():
         argument_spec=dict(
             command=dict(type="str"),
             argv=dict(type="list", elements="str"),
+            upgrade=dict(type="bool"),
             group=dict(type="str"),
             timeout=dict(type="str", default="1h"),
             creates=dict(type="path"),
             removes=dict(type="path"),
             chdir=dict(type="path"),
         ),
-        mutually_exclusive=[("command", "argv")],
-        required_one_of=[("command", "argv")],
+        mutually_exclusive=[("command", "argv", "upgrade")],
+        required_one_of=[("command", "argv", "upgrade")],
         supports_check_mode=True,
     )
     params = module.params
@@ -120,9 +124,9 @@ def main():
     arguments = [baton.program, "guard", "--timeout", params["timeout"]]
     if params["group"]:
         arguments += ["--group", params["group"]]
-    command = params["argv"] or shlex.split(params["command"])
+    work = ["--upgrade"] if params["upgrade"] else ["--"] + (params["argv"] or shlex.split(params["command"] or ""))
     # The standard output belongs to the command, so baton is not asked for JSON.
-    code, stdout, stderr = module.run_command(arguments + ["--"] + command, cwd=params["chdir"], expand_user_and_vars=False)
+    code, stdout, stderr = module.run_command(arguments + work, cwd=params["chdir"], expand_user_and_vars=False)
     baton.warn(stderr)
     result = dict(rc=code, stdout=stdout, stderr=stderr)
     if code != 0:

@@ -1,4 +1,4 @@
-//! Installation of packages, on a server whose apt may be busy, without lists, or interrupted.
+//! Installation and updates of packages, on a server whose apt may be busy, without lists, or interrupted.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -11,7 +11,7 @@ use baton_files::access::Access;
 use baton_protocol::text::shorten;
 
 use super::change::{at, output};
-use super::turn::{WAITS_AT_MOST, progress};
+use super::turn::{self, WAITS_AT_MOST, progress};
 
 /// Output of the last run of apt or dpkg. A pipe would end them with the connection.
 const LOG: &str = "/var/log/baton-apt.log";
@@ -35,6 +35,9 @@ const APT: [&str; 5] = [
     "-oDPkg::Options::=--force-confold",
 ];
 
+/// A new kernel comes as a new package, which a plain upgrade would hold back. No package is removed.
+const UPGRADE: [&str; 2] = ["upgrade", "--with-new-pkgs"];
+
 /// Installs and configures packages. Each program inherits the `lock`, and so has it for as long as it lives.
 pub(super) fn install(packages: &BTreeSet<String>, lock: &File) -> Result<(), String> {
     let apt = |words: &[&str]| patiently(&[&APT, words].concat(), lock);
@@ -42,12 +45,7 @@ pub(super) fn install(packages: &BTreeSet<String>, lock: &File) -> Result<(), St
     let updated = apt(&["update"]);
     let explain =
         |why: String| updated.clone().err().map_or(why.clone(), |first| format!("{first}\n{why}"));
-    if is_interrupted() {
-        // This fails for a package whose dependencies were not unpacked yet, which apt then fetches.
-        let _ =
-            patiently(&["dpkg", "--force-confdef", "--force-confold", "--configure", "-a"], lock);
-        apt(&["install", "--fix-broken", "--no-remove"]).map_err(explain)?;
-    }
+    finish_interrupted(lock).map_err(explain)?;
     let mut words = Vec::from_iter(
         ["install", "--no-remove"].into_iter().chain(packages.iter().map(String::as_str)),
     );
@@ -65,6 +63,48 @@ pub(super) fn install(packages: &BTreeSet<String>, lock: &File) -> Result<(), St
         Some(package) => Err(format!("the package {package} is not configured: see {LOG}")),
         None => Ok(()),
     }
+}
+
+/// Fetches the lists and the packages for [`upgrade`], while the server still serves. Returns a warning if some list is old. Blocks.
+///
+/// # Errors
+/// The server has no apt, or a package cannot be fetched.
+pub fn download_upgrades() -> Result<Option<String>, String> {
+    if output(&["apt-get", "--version"]).is_err() {
+        return Err("--upgrade needs apt. On other systems, name the command: baton guard -- dnf -y upgrade".to_owned());
+    }
+    let lock = turn::lock()?;
+    let apt = |words: &[&str]| patiently(&[&APT, words].concat(), &lock);
+    // By default, apt counts a source that it cannot reach as a success.
+    let updated = apt(&["update", "-oAPT::Update::Error-Mode=any"]);
+    // The repair of an interrupted installation may disturb the service, so it waits for the permit.
+    if !is_interrupted() {
+        apt(&[&UPGRADE[..], &["--download-only"]].concat())?;
+    }
+    Ok(updated.err().map(|why| format!("some updates may be missing, because {why}")))
+}
+
+/// Installs the updates of all packages, and returns apt's summary. Blocks.
+///
+/// # Errors
+/// apt has failed, and the message quotes its last lines.
+pub fn upgrade() -> Result<String, String> {
+    let lock = turn::lock()?;
+    finish_interrupted(&lock)?;
+    patiently(&[&APT[..], &UPGRADE].concat(), &lock)?;
+    let log = String::from_utf8_lossy(&fs::read(LOG).unwrap_or_default()).into_owned();
+    let summary = log.lines().find(|line| line.contains(" upgraded, ")).unwrap_or_default();
+    Ok(format!("{summary} For apt's output: {LOG}"))
+}
+
+/// Completes an installation that was interrupted, if there is one.
+fn finish_interrupted(lock: &File) -> Result<(), String> {
+    if !is_interrupted() {
+        return Ok(());
+    }
+    // This fails for a package whose dependencies were not unpacked yet, which apt then fetches.
+    let _ = patiently(&["dpkg", "--force-confdef", "--force-confold", "--configure", "-a"], lock);
+    patiently(&[&APT[..], &["install", "--fix-broken", "--no-remove"]].concat(), lock)
 }
 
 pub(super) fn is_configured(package: &str) -> bool {

@@ -1,11 +1,54 @@
-//! Ports that an active ufw closes. baton names them, and changes no firewall.
+//! Ports that an active ufw closes, and those that it does not protect. baton names them, and changes no firewall.
 
+use baton_host::config::{Config, ContainerConfig};
+use baton_protocol::fleet::settings::definition::GroupKind;
+
+use super::Request;
 use super::change::output;
 
+/// Returns what an admin must know about ufw and the group's ports.
+pub(super) fn notes(request: &Request, config: &Config) -> Vec<String> {
+    let status = output(&["env", "LC_ALL=C", "LANGUAGE=C", "ufw", "status", "verbose"]);
+    notes_for(&status.unwrap_or_default(), request, config)
+}
+
+fn notes_for(status: &str, request: &Request, config: &Config) -> Vec<String> {
+    let container = config.groups.get(&request.group).and_then(|group| group.container.as_ref());
+    let has_engine =
+        container.is_some() || matches!(request.kind, Some(GroupKind::Docker | GroupKind::Podman));
+    let is_published = has_engine
+        && !request.only_builds
+        && !container.is_some_and(ContainerConfig::has_host_network);
+    let published = request.port.filter(|_| is_published);
+    let mut ports = request.open_ports();
+    ports.retain(|port| Some(*port) != published);
+    let unprotected = published.filter(|_| {
+        status.starts_with("Status: active") && !container.is_some_and(has_only_named_addresses)
+    });
+    let warning = unprotected.map(|port| {
+        format!(
+            "warning: ufw does not protect port {port}, because its rules for incoming connections do not apply to a container's published \
+             port. To limit the addresses, set `ports` under [groups.{}.container] in node.toml, such as [\"127.0.0.1:${{port}}:80\", \
+             \"10.0.0.1:${{port}}:80\"], or use your provider's firewall",
+            request.group
+        )
+    });
+    note_on_closed(status, &ports).into_iter().chain(warning).collect()
+}
+
+fn has_only_named_addresses(container: &ContainerConfig) -> bool {
+    let is_limited = |published: &String| {
+        published
+            .rsplitn(3, ':')
+            .nth(2)
+            .is_some_and(|address| !matches!(address, "" | "0.0.0.0" | "[::]"))
+    };
+    !container.ports.is_empty() && container.ports.iter().all(is_limited)
+}
+
 /// Returns a note if ufw lets nobody reach some of these ports.
-pub(super) fn note(ports: &[u16]) -> Option<String> {
-    let status = output(&["env", "LC_ALL=C", "LANGUAGE=C", "ufw", "status", "verbose"]).ok()?;
-    let closed = ports.iter().filter(|port| is_closed(&status, **port));
+fn note_on_closed(status: &str, ports: &[u16]) -> Option<String> {
+    let closed = ports.iter().filter(|port| is_closed(status, **port));
     let commands = closed.map(|port| match port {
         80 | 443 => format!("ufw allow {port}/tcp"),
         _ => format!("ufw allow proto tcp from BALANCER to any port {port}"),
@@ -48,6 +91,22 @@ fn covers(target: &str, port: u16) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn published_port_is_named_as_unprotected_and_not_as_closed() {
+        let notes = |kind: &str, table: &str| {
+            let request = serde_json::json!({"group": "web", "port": 8000, "kind": kind});
+            let request = serde_json::from_value(request).unwrap();
+            notes_for("Status: active\n", &request, &super::super::config_in(table).unwrap())
+                .join("\n")
+        };
+        let open = notes("docker", "");
+        assert!(open.contains("does not protect port 8000") && !open.contains("closes"), "{open}");
+        assert!(notes("php", "").contains("closes what the group needs"));
+        let table = "[groups.web.container]\nengine = \"docker\"\n";
+        assert_eq!(notes("docker", &format!("{table}ports = [\"10.0.0.1:8000:80\"]")), "");
+        assert!(notes("docker", &format!("{table}network = \"host\"")).contains("closes"));
+    }
 
     #[test]
     fn the_first_rule_for_a_port_decides() {

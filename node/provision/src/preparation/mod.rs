@@ -5,9 +5,9 @@
 //! * `request`: what a server must have; `change`: single changes; `turn`: one command at a time
 //! * `kind`: changes for a container or a site; [`model`]: those that make a server like another one; [`front`]: those for the domains of
 //!   a balancer; [`behind`]: those for an outer balancer; [`lines`]: those for a person's own lines
-//! * `site_settings`: those for the table `[site]`; `apt`: packages; `firewall`: closed ports; [`undo`]: the reverse of it all, for a removed group
+//! * `site_settings`: those for the table `[site]`; [`apt`]: packages; `firewall`: ports and ufw; [`undo`]: the reverse of it all, for a removed group
 
-mod apt;
+pub mod apt;
 pub mod behind;
 pub(crate) mod change;
 mod firewall;
@@ -71,7 +71,7 @@ pub struct Shown {
 pub fn plan(request: &Request) -> Result<Shown, String> {
     let _lock = turn::lock()?;
     let mut shown = Plan::of(request, records::load(&Unfinished::path(&request.group))?)?.shown();
-    shown.notes.extend(firewall::note(&request.open_ports()));
+    shown.notes.extend(firewall::notes(request, &config_in(&config_text()?)?));
     Ok(shown)
 }
 

@@ -3,6 +3,7 @@
 mod interruptions;
 mod lines;
 mod removal;
+mod updates;
 
 use baton_tests::lab::laptop::LAPTOP;
 use baton_tests::lab::{Lab, System};
