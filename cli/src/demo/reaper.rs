@@ -61,7 +61,7 @@ fn remove_all(dir: &Path) -> io::Result<()> {
     let remove_some = || {
         while let Some(entry) = next() {
             // The final removal below tries again, and reports errors.
-            let _ = std::fs::remove_dir_all(entry.path());
+            let _ = baton_files::remove::tree(entry.path());
         }
     };
     std::thread::scope(|scope| {
@@ -69,7 +69,7 @@ fn remove_all(dir: &Path) -> io::Result<()> {
             scope.spawn(remove_some);
         }
     });
-    std::fs::remove_dir_all(dir)
+    baton_files::remove::tree(dir)
 }
 
 /// Kills the demo's processes until none is left. One empty search is not enough: a shim may start another process

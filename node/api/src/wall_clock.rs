@@ -23,3 +23,6 @@ pub fn date_version(taken: impl IntoIterator<Item = Version>) -> Version {
         second += 1;
     }
 }
+
+/// Automatic versions that a command tries, if other machines have taken them first.
+pub const VERSION_ATTEMPTS: usize = 16;

@@ -4,7 +4,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GroupName, Version};
@@ -24,7 +23,7 @@ use baton_api::exit::{Exit, Failed};
 use baton_api::remote_request::Offered;
 use baton_api::routes;
 use baton_api::view::{Plan, SeededView, bytes};
-use baton_api::wall_clock::{date_version, since_1970};
+use baton_api::wall_clock::{VERSION_ATTEMPTS, date_version};
 use baton_files::runnable::check_runnable;
 use baton_host::connection::connect;
 use baton_host::store::ReleaseFile;
@@ -110,14 +109,37 @@ async fn upload(
         let answer = server.send_file(routes::upload(), &source.path, uploaded(caller)).await?;
         return Ok(Chosen::of(&header, registered(answer)?));
     }
-    let version = match request.version.clone().or_else(|| source.version.clone()) {
-        Some(named) => named,
-        None => {
-            version_of(source.origin.as_ref(), under_way.as_ref().map(|(version, _)| version))
-                .await?
+    let commit =
+        source.origin.as_ref().filter(|origin| !origin.is_modified).map(Origin::short_commit);
+    let commit = commit.map(str::parse).transpose().map_err(Failed::error)?;
+    let named = request.version.clone().or_else(|| source.version.clone()).or(commit);
+    if let Some(version) = named.or_else(|| Some(under_way.as_ref()?.0.clone())) {
+        check(Some(&version))?;
+        return upload_as(caller, server, (source, request), version, || check(None)).await;
+    }
+    // A key cannot list the versions, so only the refusal shows that another command has taken this second.
+    let mut taken = Vec::new();
+    loop {
+        let version = date_version(taken.clone());
+        match upload_as(caller, server, (source, request), version.clone(), || Ok(())).await {
+            Err(failed)
+                if failed.message.contains(version.as_str()) && taken.len() < VERSION_ATTEMPTS =>
+            {
+                taken.push(version)
+            }
+            uploaded => return uploaded,
         }
-    };
-    check(Some(&version))?;
+    }
+}
+
+/// Signs a directory with this version, and uploads it. `check_new` may refuse a release that the mesh does not have yet.
+async fn upload_as(
+    caller: &Caller,
+    server: &RemoteServer,
+    (source, request): (&Source, &Request),
+    version: Version,
+    check_new: impl Fn() -> Result<(), Failed>,
+) -> Result<Chosen, Failed> {
     let new = NewRelease {
         directory: source.path.clone(),
         service: request.service.clone(),
@@ -135,14 +157,14 @@ async fn upload(
     let chunks = match server
         .send_file(routes::offer(), &file, |_, _| {})
         .await
-        .or_else(|failed| check(None).and(Err(failed)))?
+        .or_else(|failed| check_new().and(Err(failed)))?
     {
         Offered::Known { release: id, is_identical } => {
             if !is_identical
                 && request.version.is_none()
                 && source.origin.as_ref().is_none_or(|origin| origin.is_modified)
             {
-                check(None)?;
+                check_new()?;
             }
             let files = match is_identical {
                 true => "",
@@ -159,7 +181,7 @@ async fn upload(
             }
             return Ok(Chosen::of(release.header(), id.to_string()));
         }
-        Offered::Missing(chunks) => check(None).map(|()| chunks)?,
+        Offered::Missing(chunks) => check_new().map(|()| chunks)?,
     };
     let seeded = match send(caller, server, &release, &chunks, &file).await {
         // Some of the chunks that the server had are gone or damaged by now.
@@ -198,18 +220,4 @@ async fn send(
 fn uploaded(caller: &Caller) -> impl Fn(u64, u64) + Send + Sync + use<> {
     let meter = caller.console.meter();
     move |done, total| meter.iter().for_each(|it| it.show(done, total, "bytes uploaded"))
-}
-
-/// Returns the version of a release that nobody named: its commit, or else the version that it may repeat, or the time.
-async fn version_of(
-    origin: Option<&Origin>,
-    under_way: Option<&Version>,
-) -> Result<Version, Failed> {
-    let commit = origin.filter(|origin| !origin.is_modified).map(Origin::short_commit);
-    if let Some(version) = commit.or(under_way.map(Version::as_str)) {
-        return version.parse().map_err(Failed::error);
-    }
-    // A key cannot list the versions, and the command before this one may have taken the present second.
-    tokio::time::sleep(Duration::from_millis((1000 - since_1970().subsec_millis()).into())).await;
-    Ok(date_version([]))
 }

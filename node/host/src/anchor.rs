@@ -150,9 +150,9 @@ impl Anchor {
         Ok(Limits::of(&self.0.metadata()?))
     }
 
-    /// Returns whether a rename can lead from one directory to the other. A bind mount has the device of its source, so that does not tell.
+    /// Returns whether a rename can lead from one directory to the other.
     pub fn is_on_mount_of(&self, other: &Self) -> io::Result<bool> {
-        Ok(kernel::mount_id(&self.0)? == kernel::mount_id(&other.0)?)
+        Ok(baton_files::mount::id(&self.0)? == baton_files::mount::id(&other.0)?)
     }
 
     /// Returns the mount points at this directory and below it, relative to it.

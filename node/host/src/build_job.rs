@@ -1,7 +1,8 @@
 //! Build jobs of this server. Each is a process with a directory in memory, through which commands and the daemon watch it.
 //!
-//! A lock tells whether a process lives, so nothing depends on how it has ended. A command on this server holds a lock on a file in
-//! `watchers`. A file there without a lock cancels the job. Only a command that has lost its connection removes its file.
+//! A lock tells whether a process lives, so nothing depends on how it has ended. The command that owns a job holds a lock on a file in
+//! `watchers`. A file there without a lock cancels the job. Only a command that has lost its connection removes its file, and the
+//! next one then becomes the owner. Any other command only reads the output.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -28,6 +29,7 @@ const SPEC: &str = "spec";
 const OUTPUT: &str = "output";
 const RESULT: &str = "result";
 const WATCHERS: &str = "watchers";
+const SHARED: &str = "shared";
 const POLLED: &str = "polled";
 const UNSIGNED: &str = "unsigned";
 const SIGNED: &str = "signed";
@@ -118,7 +120,7 @@ pub fn submit(spec: &Spec, node: (&Path, &Path)) -> Result<(Submitted, Option<Fi
     let (running, mut ended): (Vec<_>, Vec<_>) = all().partition(|job| job.is_running());
     ended.sort_by_cached_key(|job| job.modified(""));
     for job in ended.iter().rev().skip(ENDED_MAX) {
-        fs::remove_dir_all(job.path("")).map_err(failed)?;
+        baton_files::remove::tree(job.path("")).map_err(failed)?;
     }
     let key = spec.task.key();
     let attach = |job: Job| key.is_none().then(|| job.attach()).transpose().map_err(failed);
@@ -127,7 +129,11 @@ pub fn submit(spec: &Spec, node: (&Path, &Path)) -> Result<(Submitted, Option<Fi
     if let Some((job, _)) =
         own.iter().find(|(job, other)| other.fingerprint == spec.fingerprint && !job.is_canceled())
     {
-        return Ok((Submitted { id: job.0, is_repeated: true }, attach(*job)?));
+        let attached = match job.has_owner() {
+            true => Access::Private.write(job.path(SHARED), "").map(|()| None).map_err(failed)?,
+            false => attach(*job)?,
+        };
+        return Ok((Submitted { id: job.0, is_repeated: true }, attached));
     }
     // A killed pipeline leaves its job behind, which must not hold up the next one.
     for (job, other) in &own {
@@ -209,6 +215,15 @@ impl Job {
         let new = self.path("watcher");
         let file = Access::Private.file(&new)?;
         file.lock().and_then(|()| fs::rename(new, self.own_watcher())).map(|()| file)
+    }
+
+    fn has_owner(self) -> bool {
+        entries(self.path(WATCHERS)).any(|entry| is_locked(&entry.path()) == Some(true))
+    }
+
+    /// Returns whether the owner of the job is there, and a second command has watched it, too.
+    pub fn is_shared(self) -> bool {
+        self.path(SHARED).exists() && self.has_owner()
     }
 
     /// Lets the job outlast this process, if that watches it.

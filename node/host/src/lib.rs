@@ -2,11 +2,13 @@
 //!
 //! * [`config`]: `node.toml`; [`keys`]: the node's files of keys; [`store`]: the releases on its disk; [`hash_cache`]: files that need not be read again; [`differences`]: files that the scrub has not repaired; [`daemon`]: baton's own unit
 //! * [`follower_state`]: what `baton follow` tells the daemon; [`build_job`]: deployments with a build, which outlast their command
+//! * [`build_caches`]: the home of builds; [`versions`]: automatic versions of releases
 //! * [`site`]: the files of nginx and PHP-FPM for a group; [`nginx`]: that program and its configuration; [`anchor`]: the way through directories that other users can change
 //! * [`connection`]: TCP and TLS with a key; [`quota`]: bounds on connections; [`clock`]: time since the boot; [`kernel`]: calls that macOS lacks
 //! * [`user`], [`processes`], [`mounts`], [`tcp_table`], [`program`], [`shutdown`], [`older_systemd`]: facts of the machine; [`memory`]: what an idle daemon gives back
 
 pub mod anchor;
+pub mod build_caches;
 pub mod build_job;
 pub mod clock;
 pub mod config;
@@ -31,3 +33,4 @@ pub mod site;
 pub mod store;
 pub mod tcp_table;
 pub mod user;
+pub mod versions;

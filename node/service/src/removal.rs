@@ -2,7 +2,6 @@
 //!
 //! The server's configuration may no longer have the group, so the units are found by their names.
 
-use std::io;
 use std::path::Path;
 
 use baton_protocol::baton_toml::service::Run;
@@ -17,14 +16,12 @@ use super::shim::SOCKET_FILE;
 use super::shim::exec::{ServiceHandle, ShimProgram};
 use super::supervisor::shim_workers;
 use super::systemd::{self, Systemd, UNITS, environment, task, unit_file};
+use baton_host::build_caches;
 use baton_host::config::generated_name;
 use baton_host::store::Store;
 
 /// Beginning of each unit file that baton writes. An administrator's unit may have the same name.
 const WRITTEN_BY_BATON: &str = "# Written by baton";
-
-/// Directory with the downloads and runtimes that the builds of each group keep.
-const BUILD_CACHES: &str = "/var/cache/baton";
 
 /// Places of a group's service on this server.
 pub(super) struct Removal<'a> {
@@ -44,10 +41,10 @@ impl Removal<'_> {
         runs.iter().for_each(|run| leftovers::forget(run));
         if systemd::runs_this_process() {
             remove_units(self.group).await?;
-            // Most servers have built nothing.
-            for caches in [BUILD_CACHES, baton_files::paths::INSTALLED] {
-                let _ = std::fs::remove_dir_all(Path::new(caches).join(self.group.as_str()));
+            if let Err(error) = build_caches::remove(self.group) {
+                tracing::warn!(%error, group = %self.group, "cannot remove the caches of builds");
             }
+            let _ = std::fs::remove_dir(build_caches::home(self.group)); // only if no admin has put anything there
         }
         let instances = Slot::BOTH.map(|slot| slot.of(self.group));
         let states = instances.each_ref().map(|it| state_dir(self.run_dir, it));
@@ -73,12 +70,8 @@ impl Removal<'_> {
             .for_each(|it| _ = std::fs::remove_file(it));
         // With these files, a new service of the group would count as one that a person has stopped.
         for dir in states.iter().filter(|dir| !dir.join(SOCKET_FILE).exists()) {
-            match std::fs::remove_dir_all(dir) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(format!("{}: {error}", dir.display()));
-                }
-                _ => {}
-            }
+            baton_files::remove::tree(dir)
+                .map_err(|error| format!("{}: {error}", dir.display()))?;
         }
         Ok(())
     }

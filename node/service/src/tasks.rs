@@ -153,10 +153,10 @@ fn start_of(launcher: &Launcher, task: &TaskLaunch) -> Start {
 
 /// Deletes the directories of the starts before that in `dir`, as far as nothing is left of them. Records the start of a job, in this `unit`.
 pub fn begin(dir: &Path, task: &TaskLaunch, unit: Option<&str>) -> Result<(), String> {
-    for earlier in
-        leftovers::entries(dir.parent().unwrap_or(dir)).filter(|it| !leftovers::is_open(it))
+    for earlier in leftovers::entries(dir.parent().unwrap_or(dir))
+        .filter(|path| path.is_dir() && !leftovers::is_open(path))
     {
-        let _ = std::fs::remove_dir_all(earlier);
+        let _ = baton_files::remove::tree(earlier);
     }
     match &task.occasion {
         Occasion::Task(..) => Ok(()),

@@ -52,7 +52,7 @@ pub fn delete_abandoned() {
     for entry in fs::read_dir(CHECKOUTS).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().starts_with(PREFIX) && is_abandoned(&entry.path()) {
             // Another command may do the same.
-            let _ = fs::remove_dir_all(entry.path());
+            let _ = baton_files::remove::tree(entry.path());
         }
     }
 }

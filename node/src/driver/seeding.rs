@@ -19,13 +19,14 @@ use super::Driver;
 use super::handle::{Seed, SeedError, Seeded};
 use super::packing::Packing;
 use super::storage::{contents, contents_of};
-use baton_api::wall_clock::date_version;
+use baton_files::error::At as _;
 use baton_files::error::{SourceError, StoreError};
 use baton_files::runnable::check_runnable;
 use baton_host::build_job::Job;
 use baton_host::clock;
 use baton_host::config::UnitConfig;
 use baton_host::store::{Outlet, PackProgress, PackRequest, Packed, ReleaseFile, Store};
+use baton_host::versions;
 use baton_service::container::Engines;
 
 /// How long a seed waits for the removal of an older release. Then it tries again in any case.
@@ -210,7 +211,7 @@ impl SeedContext {
         Err(SeedError::Source(format!("the baton.toml of the release uses newer keys: {refusal}")))
     }
 
-    fn request(&self, seed: &Seed) -> PackRequest {
+    fn request(&self, seed: &Seed) -> Result<PackRequest, SeedError> {
         // The directory of a service also holds files that belong to the server, such as uploads.
         let here = self.units.iter().filter(|unit| unit.directory == seed.source);
         let now = clock::wall();
@@ -218,10 +219,12 @@ impl SeedContext {
         let taken = headers.clone().map(|header| header.version);
         let headers = headers.filter(|header| !header.is_from_future(now));
         let highest = headers.map(|header| header.sequence).max();
-        PackRequest {
+        let version =
+            seed.version.clone().map_or_else(|| versions::reserve(self.store.root(), taken), Ok);
+        Ok(PackRequest {
             source: seed.source.clone(),
             service: seed.service.clone(),
-            version: seed.version.clone().unwrap_or_else(|| date_version(taken)),
+            version: version.at("reserve a version in", self.store.root())?,
             sequence: highest.unwrap_or_default().next(),
             expires: None,
             origin: seed.origin.clone(),
@@ -229,7 +232,7 @@ impl SeedContext {
             build: seed.build.clone().filter(|_| self.level >= Level::FIFTH),
             except: here.flat_map(|unit| unit.persist.clone()).collect(),
             known: self.known.clone(),
-        }
+        })
     }
 
     /// Makes a release that the key of a job signs. Nothing is offered before that.
@@ -240,7 +243,7 @@ impl SeedContext {
         note: &(dyn Fn(PackProgress) + Sync),
     ) -> Result<Seeded, SeedError> {
         check_runnable(&seed.source, self.has_adopted_unit())?;
-        let packed = self.store.pack(&self.request(seed), note)?;
+        let packed = self.store.pack(&self.request(seed)?, note)?;
         let verify = |signed: &SignedHeader| release::verify(signed, self.mesh, &self.credentials);
         let sign = || {
             self.check_level(&packed.signed)?;
@@ -273,7 +276,7 @@ impl SeedContext {
         if let Some(service) = seed.service.as_ref().or(named.as_ref()) {
             release::check(self.credentials.newest(publisher.credential()), service)?;
         }
-        let request = self.request(seed);
+        let request = self.request(seed)?;
         let is_signed =
             |it: &Packed| release::verify(&it.signed, self.mesh, &self.credentials).is_ok();
         let offered = Cell::new(None);

@@ -274,3 +274,20 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     mesh.assert_version("v1");
     assert_eq!(mesh.json(0, "status").unwrap()["members"], 3);
 }
+
+#[test]
+fn releases_that_begin_at_once_get_different_versions() {
+    let (mesh, address) = open_mesh();
+    let key = new_key(&mesh, "github", "web", "web");
+    let sources = ["a", "b", "c", "d", "e", "f"].map(|name| mesh.release(name, ""));
+    let commands = sources.iter().enumerate().map(|(number, source)| match number % 2 {
+        0 => mesh.command(0, &["deploy", source, "-g", "web", "--queue"]),
+        _ => job_command(&key, &address, &["deploy", source, "-g", "web", "--queue"]),
+    });
+    std::thread::scope(|scope| {
+        for mut command in commands {
+            scope.spawn(move || run(&mut command).code(0));
+        }
+    });
+    assert_eq!(mesh.json(0, "release list").unwrap().as_array().unwrap().len(), sources.len());
+}

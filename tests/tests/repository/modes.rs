@@ -1,4 +1,5 @@
-//! Rule that one file of the code makes all files and directories, so that none gets its mode from a umask or a library.
+//! Rules that one file of the code makes all files and directories, so that none gets its mode from a umask or a library, and that one
+//! removes all trees, so that no removal enters a mount.
 
 use std::path::Path;
 use std::process::Command;
@@ -26,25 +27,32 @@ const MAKERS: [&str; 10] = [
 
 #[test]
 fn only_one_file_makes_files_and_directories() {
+    let found = uses_of(&MAKERS, |file| file == THE_PLACE || CONTROL_GROUPS.contains(&file));
+    assert!(found.is_empty(), "use Access from {THE_PLACE} instead:\n{}", found.join("\n"));
+}
+
+#[test]
+fn only_one_file_removes_trees() {
+    let found = uses_of(&["remove_dir_all"], |_| false);
+    assert!(found.is_empty(), "use baton_files::remove instead:\n{}", found.join("\n"));
+}
+
+/// Returns each file of the product that has one of these texts, with that text.
+fn uses_of(texts: &[&str], is_exempt: impl Fn(&str) -> bool) -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let files =
         run(Command::new("find").args(["node", "cli", "-path", "*/src/*.rs"]).current_dir(&root))
             .code(0)
             .stdout;
-    let is_exempt = |file: &str| {
-        file == THE_PLACE
-            || CONTROL_GROUPS.contains(&file)
-            || file.contains("/tests")
-            || file.contains("/power_cut/")
-    };
+    assert!(files.lines().count() > 300, "{files}");
+    let is_test = |file: &str| file.contains("/tests") || file.contains("/power_cut/");
     let mut found = Vec::new();
-    for file in files.lines().filter(|file| !is_exempt(file)) {
+    for file in files.lines().filter(|file| !is_test(file) && !is_exempt(file)) {
         let text = std::fs::read_to_string(root.join(file)).unwrap();
         let code = text.split("mod tests {").next().unwrap();
         found.extend(
-            MAKERS.iter().filter(|it| code.contains(**it)).map(|it| format!("{file}: {it}")),
+            texts.iter().filter(|text| code.contains(**text)).map(|text| format!("{file}: {text}")),
         );
     }
-    assert!(files.lines().count() > 300, "{files}");
-    assert!(found.is_empty(), "use Access from {THE_PLACE} instead:\n{}", found.join("\n"));
+    found
 }

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 
 use baton_api::caller::Caller;
 use baton_api::view::bytes;
+use baton_files::remove;
+use baton_host::{build_caches, user};
 use baton_protocol::id::GroupName;
 use ignore::WalkBuilder;
 
 use super::layers::Layers;
-use super::{clean_home, command, compiler_caches, installed, runtime};
+use super::{compiler_caches, installed, runtime};
 
 /// Size of all caches of a group on a large disk. A big project of Cargo or Gradle needs half of it.
 const BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
@@ -20,15 +22,21 @@ const BYTES_MIN: u64 = 64 * 1024 * 1024;
 
 /// Deletes the largest caches of a group, until the others fit. No process of its build may be left.
 pub(super) fn enforce(caller: &Caller, group: &GroupName) -> io::Result<()> {
-    let home = command::home_of(group);
-    let tops = [home.clone(), Layers::scratch_of(group)];
-    let entries = tops.iter().flat_map(|top| top.read_dir().into_iter().flatten().flatten());
+    let (home, scratch) = (build_caches::home(group), Layers::scratch_of(group));
+    // What an admin has put into the home, or mounted there, neither counts nor goes.
+    let made = match user::id(&user::of_builds(group.as_str())) {
+        Ok(user) => remove::partition(&home, user)?.made,
+        Err(_) => Vec::new(),
+    };
     // The runtimes are bounded by their number.
-    let entries = entries.filter(|entry| entry.file_name() != runtime::KEPT);
+    let of_home =
+        made.iter().filter(|path| !path.starts_with(runtime::KEPT)).map(|path| home.join(path));
     let kept = installed::directory_of(group)?;
-    let compilers = kept.join(compiler_caches::DIRECTORY);
-    let caches = entries.map(|entry| entry.path()).chain([compilers]);
-    let Some(disk) = tops.iter().find_map(|top| rustix::fs::statvfs(top).ok()) else {
+    let caches = of_home
+        .chain(Layers::scratch_entries(group))
+        .chain([kept.join(compiler_caches::DIRECTORY)]);
+    let Some(disk) = [&home, &scratch].into_iter().find_map(|top| rustix::fs::statvfs(top).ok())
+    else {
         return Ok(());
     };
     let sizes = caches.map(|cache| (size_of(&cache), cache)).collect();
@@ -42,11 +50,6 @@ pub(super) fn enforce(caller: &Caller, group: &GroupName) -> io::Result<()> {
         if cache.starts_with(&home) {
             // An installation may need files in the home, such as the Python of uv.
             installed::Installed(kept.clone()).invalidate()?;
-            let user = home.metadata()?.uid();
-            if !clean_home::foreign(&cache, user).is_empty() {
-                clean_home::remove_own(&cache, user)?;
-                continue;
-            }
         }
         installed::discard(&kept, &cache)?;
     }

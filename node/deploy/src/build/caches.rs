@@ -3,23 +3,21 @@
 use std::path::{Path, PathBuf};
 
 use baton_files::engine::Engine;
-use baton_files::paths::INSTALLED;
 use baton_protocol::id::GroupName;
 use baton_source::upload;
 
 use super::layers::Layers;
-use super::{command, taint};
+use super::taint;
 
-/// Returns the files and directories.
+/// Returns the files and directories, apart from those of [`baton_host::build_caches`].
 pub fn places(group: &GroupName) -> Vec<PathBuf> {
-    let named =
-        [INSTALLED, taint::DIRECTORY].map(|directory| Path::new(directory).join(group.as_str()));
+    let keys = Path::new(taint::DIRECTORY).join(group.as_str());
     let turns = ["queue", "last"]
         .map(|ending| Path::new(upload::cache::DIRECTORY).join(format!("{group}.{ending}")));
-    [command::home_of(group)]
+    Layers::scratch_entries(group)
         .into_iter()
         .chain(Layers::places(group))
-        .chain(named)
+        .chain([keys])
         .chain(turns)
         .collect()
 }

@@ -1,77 +1,98 @@
-//! Home directory of a clean build. It begins empty, as on a new server. The former home has the
-//! runtimes and downloads that ordinary builds need, so it stays until the new installation is whole.
+//! Home directory of a clean build. It begins without anything that a build has made, as on a new server. Ordinary builds need those
+//! runtimes and downloads, so they are set aside until the new installation is whole. What an admin has put there never moves.
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use baton_files::access::Access;
-use ignore::WalkBuilder;
+use baton_files::remove;
 
-use super::installed::{copy, discard, is_directory, remove};
+use super::installed::{discard, is_directory};
 
-/// Home of a group's builds, and the place to which it moves.
+/// Home of a group's builds, and the places to which its caches move.
 pub(super) struct CleanHome {
     home: PathBuf,
+    user: u32,
+    /// Has all caches, so that whatever the user has in the home is from the clean build.
     former: PathBuf,
+    /// Has the caches while they move in either direction. The home then has the rest of them.
+    moving: PathBuf,
     kept: PathBuf,
 }
 
 impl CleanHome {
     /// `kept` is the directory of the group's installation.
-    pub(super) fn new(home: PathBuf, kept: &Path) -> Self {
-        Self { home, former: kept.join("former-home"), kept: kept.to_owned() }
+    pub(super) fn new(home: PathBuf, user: u32, kept: &Path) -> Self {
+        let (former, moving) = (kept.join("former-home"), kept.join("moving-home"));
+        Self { home, user, former, moving, kept: kept.to_owned() }
     }
 
-    /// Replaces the home by one that has only what an administrator has put there, such as `.netrc`.
+    /// Sets aside what the builds have made.
     pub(super) fn begin(&self) -> io::Result<()> {
-        let Ok(owner) = self.home.metadata() else { return Ok(()) };
-        // A mount point cannot move, and a link must stay.
-        if self.home.is_symlink() || fs::rename(&self.home, &self.former).is_err() {
-            return fs::read_dir(&self.home)?
-                .try_for_each(|entry| remove_own(&entry?.path(), owner.uid()));
+        Access::Private.directory(&self.moving)?;
+        for path in remove::partition(&self.home, self.user)?.made {
+            let aside = self.moving.join(&path);
+            aside.parent().map_or(Ok(()), |parent| Access::Private.directory(parent))?;
+            match fs::rename(self.home.join(&path), aside) {
+                // The home lies on another disk, so there is no way back.
+                Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                    remove::tree(self.home.join(&path))?
+                }
+                moved => moved?,
+            }
         }
-        Access::Private.new_directory(&self.home)?;
-        copy(&self.former, &self.home, &foreign(&self.former, owner.uid()))?;
-        lchown(&self.home, Some(owner.uid()), Some(owner.gid()))
+        fs::rename(&self.moving, &self.former)
     }
 
-    /// Deletes the former home, if there is one.
+    /// Deletes what was set aside, if anything.
     pub(super) fn commit(&self) -> io::Result<()> {
         discard(&self.kept, &self.former)
     }
 
-    /// Brings the former home back, if a clean installation has failed or was killed.
+    /// Brings the former caches back, if a clean installation has failed or was killed.
     pub(super) fn roll_back(&self) -> io::Result<()> {
         if self.former.exists() {
-            remove(&self.home)?;
-            fs::rename(&self.former, &self.home)?;
+            remove::made_by(&self.home, self.user)?;
+            fs::rename(&self.former, &self.moving)?;
         }
-        Ok(())
+        if self.moving.exists() && self.home.exists() {
+            merge(&self.moving, &self.home)?;
+        }
+        remove::tree(&self.moving)
     }
 }
 
-/// Returns the highest paths at or below `top` that do not belong to the user of the builds.
-pub(super) fn foreign(top: &Path, user: u32) -> Vec<PathBuf> {
-    let is_foreign = |path: &Path| path.symlink_metadata().is_ok_and(|found| found.uid() != user);
-    if !is_directory(top) {
-        return Vec::from_iter(is_foreign(top).then(PathBuf::new));
+/// Moves the entries of one directory into another, unless that has the same name already.
+fn merge(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        let (from, to) = (from.join(&name), to.join(&name));
+        if is_directory(&from) && is_directory(&to) {
+            merge(&from, &to)?;
+        } else if to.symlink_metadata().is_err() {
+            fs::rename(from, to)?;
+        }
     }
-    let entries = WalkBuilder::new(top).standard_filters(false).build().flatten();
-    let entries = entries.filter(|entry| is_foreign(entry.path()));
-    let mut paths = Vec::from_iter(
-        entries.filter_map(|entry| Some(entry.path().strip_prefix(top).ok()?.to_owned())),
-    );
-    paths.dedup_by(|inner, outer| inner.starts_with(outer));
-    paths
+    Ok(())
 }
 
-/// Removes what belongs to the user of the builds, at a path and below it.
-pub(super) fn remove_own(path: &Path, user: u32) -> io::Result<()> {
-    match foreign(path, user).first() {
-        None => remove(path),
-        Some(first) if first.as_os_str().is_empty() => Ok(()),
-        Some(_) => fs::read_dir(path)?.try_for_each(|entry| remove_own(&entry?.path(), user)),
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::super::installed::tests::run;
+    use super::*;
+
+    #[test]
+    fn failed_clean_build_gets_the_former_caches_back() {
+        let top = tempfile::tempdir().unwrap();
+        let [home, kept] = ["home", "kept"].map(|name| top.path().join(name));
+        run(top.path(), "mkdir -p kept home/.npm; echo old >home/.npm/index");
+        let clean = CleanHome::new(home.clone(), home.metadata().unwrap().uid(), &kept);
+        clean.begin().unwrap();
+        assert_eq!(run(&home, "ls -A; mkdir .npm .cache; echo new >.npm/index"), "");
+        clean.roll_back().unwrap();
+        assert_eq!(run(&home, "ls -A . ../kept; cat .npm/index"), ".:\n.npm\n\n../kept:\nold\n");
     }
 }

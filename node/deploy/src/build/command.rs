@@ -7,7 +7,6 @@ use std::process::Command;
 
 use baton_protocol::artifact::path::SafePath;
 use baton_protocol::baton_toml::runtime::Tool;
-use baton_protocol::id::GroupName;
 
 use super::runtime;
 use super::unit::{self, Job};
@@ -16,7 +15,7 @@ use baton_api::exit::Failed;
 use baton_api::wall_clock::since_1970;
 use baton_files::access::Access;
 use baton_files::runnable::SERVICE_FILE;
-use baton_host::user;
+use baton_host::{build_caches, user};
 
 /// Directory of the files that stay for the next build, below `/var/cache`.
 const CACHE: &str = "baton";
@@ -83,13 +82,16 @@ impl<'a> Shell<'a> {
         let runtimes = runtime::wrapper(caller, tools, directory, &job.values()?).await?;
         let user = user::of_builds(job.group.as_str());
         user::ensure(&user).map_err(|error| Failed::error(format!("the user {user}: {error}")))?;
+        build_caches::take_over_home(job.group).map_err(|error| {
+            Failed::error(format!("{}: {error}", build_caches::home(job.group).display()))
+        })?;
         let shell = Self { caller, job, directory, user, runtimes, tools };
         shell.give(job.checkout).map(|()| shell)
     }
 
     /// Returns the home directory, in which pip, npm, cargo and others keep their downloads.
     pub(super) fn home(&self) -> PathBuf {
-        home_of(self.job.group)
+        build_caches::home(self.job.group)
     }
 
     /// Runs a command among `files` until it ends. Returns the exact versions of the tools.
@@ -173,11 +175,6 @@ impl<'a> Shell<'a> {
         let failed = || Failed::error(String::from_utf8_lossy(&given.stderr).trim());
         given.status.success().then_some(()).ok_or_else(failed)
     }
-}
-
-/// Returns the home directory of the builds for a group.
-pub(super) fn home_of(group: &GroupName) -> PathBuf {
-    format!("/var/cache/{CACHE}/{group}").into()
 }
 
 /// Returns the directory to release, with a `baton.toml` in it. `definition` is the text of that in the repository.

@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use baton_files::access::Access;
+use baton_files::remove::tree as remove;
 use baton_host::kernel;
 use ignore::WalkBuilder;
 
-use super::installed::{copy, is_directory, is_inside, remove};
+use super::installed::{copy, is_directory, is_inside};
 
 /// Name of the caches' directory, beside the installation of a group.
 pub(super) const DIRECTORY: &str = "compilers";
@@ -129,7 +130,7 @@ impl CompilerCaches {
             .and_then(|()| kernel::sync_file_system(&File::open(&files)?))
             .and_then(|()| Access::Private.write(self.directory.join(KEY), &self.key));
         // A cache may hold secrets of the build, so it also stays out of the release if it cannot be kept.
-        caches.iter().try_for_each(|cache| remove(&self.checkout.join(cache))).and(saved)
+        caches.iter().try_for_each(|cache| remove(self.checkout.join(cache))).and(saved)
     }
 
     /// Returns the paths of the caches below `root` to which no link leads.

@@ -266,7 +266,7 @@ impl<'a> ImageBuild<'a> {
         let Self { engine, job, recipe, .. } = *self;
         let directory = handed_to_engine(job.group);
         // A killed guard may have left it.
-        let _ = std::fs::remove_dir_all(&directory);
+        let _ = baton_files::remove::tree(&directory);
         Access::Private.directory(directory.parent().unwrap_or(&directory))?;
         let [files, secrets] = ["files", "secrets"].map(|it| directory.join(it));
         [&directory, &files, &secrets]

@@ -15,6 +15,7 @@ use super::installed::{self, Installed, Loan};
 use super::{runtime, sources};
 use baton_api::exit::Failed;
 use baton_files::access::Access;
+use baton_files::remove;
 use baton_host::user;
 
 /// Places that change with the programs and libraries of the system, against which extensions are compiled.
@@ -37,7 +38,8 @@ pub(super) async fn provide(
     let Shell { caller, job, .. } = shell;
     let kept = Installed(installed::directory_of(job.group).map_err(failed)?);
     let mut caches = CompilerCaches::find(&kept.0, job.checkout).map_err(failed)?;
-    let home = CleanHome::new(shell.home(), &kept.0);
+    let owner = user::id(&shell.user).map_err(failed)?;
+    let home = CleanHome::new(shell.home(), owner, &kept.0);
     home.roll_back().map_err(failed)?;
     if job.is_clean {
         home.begin().map_err(failed)?;
@@ -55,7 +57,7 @@ pub(super) async fn provide(
             .inspect_err(|_| drop(home.roll_back()))?;
         caller.step("deleting the earlier downloads", || home.commit()).map_err(failed)?;
         if shell.runtimes.is_some() {
-            installed::remove(&job.checkout.join(DIRECTORY)).map_err(failed)?;
+            remove::tree(job.checkout.join(DIRECTORY)).map_err(failed)?;
         }
         loan = Some(
             caller
@@ -64,7 +66,6 @@ pub(super) async fn provide(
         );
     }
     // Compilers miss some changes: a variable that a plugin has put into the code, or a patched dependency of the same version.
-    let owner = user::id(&shell.user).map_err(failed)?;
     caches
         .restore(&format!("{:?}", (key, command, variables, owner, shell.directory)))
         .map_err(failed)?;
@@ -85,7 +86,7 @@ async fn ensure(
 ) -> Result<String, Failed> {
     let Shell { caller, job, .. } = shell;
     let new = kept.0.join("new");
-    installed::remove(&new).and_then(|()| Access::Public.new_directory(&new)).map_err(failed)?;
+    remove::tree(&new).and_then(|()| Access::Public.new_directory(&new)).map_err(failed)?;
     let inputs = install.map_or(Ok(Vec::new()), |it| inputs(job.checkout, it))?;
     installed::copy(job.checkout, &new, &inputs).map_err(failed)?;
     let (files, owner) = (sources::hash(&new)?, user::id(&shell.user).map_err(failed)?);
@@ -111,7 +112,7 @@ async fn ensure(
         let command = install.map_or_else(|| vec!["true".to_owned()], |it| it.command.clone());
         if let Err(mut failed) = shell.run(Step::Install, &new, &command).await {
             // The next build removes it otherwise.
-            let _ = installed::remove(&new);
+            let _ = remove::tree(&new);
             failed.message.extend(install.map(|_| format!(
                 "\nbuild.install has seen only {}. If it needs other files of the project, add them to install_from",
                 inputs.join(", ")
@@ -126,7 +127,7 @@ async fn ensure(
                 .to_owned()
         });
     }
-    installed::remove(&new).map(|()| key()).map_err(failed)
+    remove::tree(&new).map(|()| key()).map_err(failed)
 }
 
 /// Returns the paths of `install_from` that the project has, with the links on their way, and the targets of these within it.

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use baton_files::access::Access;
 use baton_files::parallel;
 use baton_files::paths::INSTALLED;
+use baton_files::remove::tree as remove;
 use baton_files::stamp::Stamp;
 use baton_host::{clock, kernel};
 
@@ -90,24 +91,24 @@ impl Installed {
 
     /// Deletes the spare copy. The original stays, in case the next installation fails.
     pub(super) fn drop_spare(&self) -> io::Result<()> {
-        [MARKS, SPARE].iter().try_for_each(|name| remove(&self.0.join(name)))
+        [MARKS, SPARE].iter().try_for_each(|name| remove(self.0.join(name)))
     }
 
     /// Makes the next build install anew.
     pub(super) fn invalidate(&self) -> io::Result<()> {
-        remove(&self.0.join(KEY))
+        remove(self.0.join(KEY))
     }
 
     /// Deletes both copies.
     pub(super) fn clear(&self) -> io::Result<()> {
-        [KEY, MARKS, SPARE, ORIGINAL].iter().try_for_each(|name| remove(&self.0.join(name)))
+        [KEY, MARKS, SPARE, ORIGINAL].iter().try_for_each(|name| remove(self.0.join(name)))
     }
 
     /// Makes the directory of a finished installation the original, after [`Self::drop_spare`].
     pub(super) fn put(&self, made: &Path, key: &str) -> io::Result<()> {
-        remove(&self.0.join(KEY))?;
+        remove(self.0.join(KEY))?;
         fs::File::open(&self.0)?.sync_all()?;
-        remove(&self.0.join(ORIGINAL))?;
+        remove(self.0.join(ORIGINAL))?;
         fs::rename(made, self.0.join(ORIGINAL))?;
         kernel::sync_file_system(&fs::File::open(&self.0)?)?;
         Access::Private.write(self.0.join(KEY), self.with_count(key))
@@ -129,7 +130,7 @@ impl Installed {
         };
         for top in tops(&original, checkout)? {
             let mut marks = earlier.remove(&top).unwrap_or_default();
-            remove(&checkout.join(&top))?;
+            remove(checkout.join(&top))?;
             // Without a spare copy on this file system, everything is missing.
             let _ = fs::rename(loan.place_of(&top), checkout.join(&top));
             let intact = prune(checkout, &top, &marks)?;
@@ -196,7 +197,7 @@ fn tops(original: &Path, checkout: &Path) -> io::Result<Vec<OsString>> {
 fn prune(directory: &Path, top: &OsStr, marks: &Marks) -> io::Result<Vec<OsString>> {
     walk(directory, top, |path, found| match marks.get(path) == Some(&Mark::of(found)) {
         true => Ok((Some(path.to_owned()), true)),
-        false => remove(&directory.join(path)).map(|()| (None, false)),
+        false => remove(directory.join(path)).map(|()| (None, false)),
     })
 }
 
@@ -263,12 +264,6 @@ pub(super) fn discard(directory: &Path, path: &Path) -> io::Result<()> {
     let trash = directory.join(TRASH);
     remove(&trash)?;
     remove(if fs::rename(path, &trash).is_ok() { &trash } else { path })
-}
-
-/// Removes whatever is at a path.
-pub(super) fn remove(path: &Path) -> io::Result<()> {
-    let removed = if is_directory(path) { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! during the group's builds. Either engine keeps a layer that another one builds on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use baton_protocol::id::GroupName;
 use jiff::Timestamp;
@@ -68,6 +68,21 @@ impl Layers {
         Self { engine, group: group.clone(), begun, generation, used: BTreeSet::new() }
     }
 
+    /// Returns the entries of the scratch directory. If an admin has linked or mounted another disk there, that may have other files,
+    /// so only the names that the engines choose count.
+    pub(super) fn scratch_entries(group: &GroupName) -> Vec<PathBuf> {
+        let scratch = Self::scratch_of(group);
+        let mount_of = |path: &Path| baton_files::mount::id(&std::fs::File::open(path).ok()?).ok();
+        let is_own = !scratch.is_symlink() && mount_of(&scratch) == mount_of(Path::new(DIRECTORY));
+        let entries = scratch.read_dir().into_iter().flatten().flatten();
+        let is_of_engine = |entry: &std::fs::DirEntry| {
+            ["buildah", "container_images_", "libpod_builder"]
+                .iter()
+                .any(|prefix| entry.file_name().to_string_lossy().starts_with(prefix))
+        };
+        entries.filter(|entry| is_own || is_of_engine(entry)).map(|entry| entry.path()).collect()
+    }
+
     /// Begins a build, after it has removed what an interrupted one has left. A clean build also gets empty cache mounts.
     pub(super) async fn open(
         engine: Engine,
@@ -78,13 +93,14 @@ impl Layers {
         let scratch = layers.scratch();
         let made =
             Access::Private.directory(DIRECTORY).and_then(|()| Access::Private.directory(&scratch));
-        let entries = made.and_then(|()| scratch.read_dir());
-        for entry in
-            entries.map_err(|it| Failed::error(format!("{}: {it}", scratch.display())))?.flatten()
-        {
+        made.map_err(|error| Failed::error(format!("{}: {error}", scratch.display())))?;
+        for entry in Self::scratch_entries(group) {
             // podman keeps the directories of `RUN --mount=type=cache` there.
-            if is_clean || !entry.file_name().to_string_lossy().starts_with("buildah-cache") {
-                let _ = std::fs::remove_dir_all(entry.path());
+            let is_cache = entry
+                .file_name()
+                .is_some_and(|name| name.as_encoded_bytes().starts_with(b"buildah-cache"));
+            if is_clean || !is_cache {
+                let _ = baton_files::remove::tree(entry);
             }
         }
         if engine == Engine::Podman {

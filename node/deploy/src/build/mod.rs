@@ -43,8 +43,8 @@ use baton_protocol::trust::release;
 
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
-use baton_api::wall_clock::date_version;
 use baton_host::keys::{NOT_A_PUBLISHER, signer_here};
+use baton_host::versions;
 use baton_source::definition::{definition_of, files_of};
 use baton_source::{Source, Temporary};
 use command::{Shell, Step};
@@ -147,9 +147,13 @@ pub async fn run(
     let wish = Wish { service, version, origin: source.origin.as_ref(), sources, is_clean };
     let version = match wish.choose(&builds.releases) {
         Choice::Reuse(earlier) => return reuse(caller, earlier).await,
-        Choice::First => version.cloned().unwrap_or_else(|| {
-            date_version(builds.releases.iter().map(|release| release.version.clone()))
-        }),
+        Choice::First => {
+            let taken = builds.releases.iter().map(|release| release.version.clone());
+            let version =
+                version.cloned().map_or_else(|| versions::reserve(&caller.data_dir, taken), Ok);
+            version
+                .map_err(|error| Failed::error(format!("{}: {error}", caller.data_dir.display())))?
+        }
         Choice::Again(version, earlier) => {
             caller.tell(|| {
                 let reason = match is_clean {

@@ -216,7 +216,7 @@ pub(super) fn settle(checkout: &Path, release: &Path, shipped: bool) -> Result<(
     let settled = match shipped {
         true if made == wanted => Ok(()),
         true => std::fs::rename(&made, wanted),
-        false => super::installed::remove(&made),
+        false => baton_files::remove::tree(&made),
     };
     settled.map_err(|error| {
         Failed::refused(format!("the build has not left {} as it was: {error}", runtime::DIRECTORY))

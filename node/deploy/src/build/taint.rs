@@ -8,11 +8,9 @@ use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_files::access::Access;
 use baton_files::file::replace_private;
-use baton_files::paths::INSTALLED;
+use baton_host::build_caches;
 use baton_protocol::id::GroupName;
 use baton_protocol::trust::credential::Credential;
-
-use super::{command, installed};
 
 /// Place of one file for each group, beside the caches. It has a line for each key.
 pub(super) const DIRECTORY: &str = "/var/cache/baton/+keys";
@@ -26,7 +24,7 @@ pub(super) struct Taint {
 }
 
 impl Taint {
-    /// Records the key of a build that begins, and deletes the caches if an earlier one was revoked.
+    /// Records the key of a build that begins, and deletes what builds have left if an earlier key was revoked.
     pub(super) async fn begin(
         caller: &Caller,
         group: &GroupName,
@@ -49,8 +47,13 @@ impl Taint {
                     first.name
                 )
             });
-            let caches = [command::home_of(group), Path::new(INSTALLED).join(group.as_str())];
-            caches.iter().try_for_each(|cache| installed::remove(cache)).map_err(failed)?;
+            let staying = build_caches::remove(group).map_err(failed)?;
+            for mount in staying.mounts {
+                caller.console.warn(&format!(
+                    "warning: {} is a mount point, and keeps whatever that key has written there",
+                    build_caches::home(group).join(mount).display()
+                ));
+            }
         }
         Ok(Self { file, valid: keys, is_revoked: !revoked.is_empty() })
     }

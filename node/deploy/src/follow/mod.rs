@@ -25,6 +25,9 @@ use follower::Follower;
 
 pub use unit::uninstall;
 
+/// Pause between two checks whether the group still exists.
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Source that a server follows for a group.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -60,17 +63,40 @@ pub async fn install(caller: &Caller, settings: &Settings) -> Result<String, Fai
     Ok(unit)
 }
 
-/// Follows the source in this process, until `end` completes.
+/// Follows the source in this process, until `end` completes or the group is removed.
 pub async fn run(caller: &Caller, settings: &Settings, end: impl Future) -> Result<(), Failed> {
     let mut follower = Follower::new(caller, settings)?;
     let trigger = Arc::new(Notify::new());
     if let Some(address) = settings.webhook {
         tokio::spawn(webhook::listen(address, Arc::clone(&trigger)).await?);
     }
-    tokio::select! {
-        () = follower.follow(settings.every, &trigger) => {}
-        _ = end => {}
-    }
+    let is_unit = unit::is_this_process(&settings.group);
+    let is_removed = tokio::select! {
+        () = follower.follow(settings.every, &trigger) => false,
+        () = await_removal(caller, &settings.group, is_unit) => true,
+        _ = end => false,
+    };
     let _ = follower_state::remove(&caller.data_dir, &settings.group); // none before the first check
-    Ok(())
+    if is_removed {
+        caller.console.print(&format!("{} is removed, so its follower ends", settings.group));
+    }
+    if is_removed && is_unit { unit::remove(&settings.group, unit::Stop::Later) } else { Ok(()) }
+}
+
+/// Waits until the group is gone. Otherwise a later group of the same name would get the pushes. A unit is only made for a group that
+/// `has_existed`, and its server may have been off during the removal.
+async fn await_removal(caller: &Caller, group: &GroupName, mut has_existed: bool) {
+    loop {
+        if caller.client.past_rollouts(group).await.is_ok() {
+            has_existed = true;
+        } else if has_existed
+            && let Ok(status) = caller.client.status().await
+            // Only the leader's answer counts, because a daemon that has just started may know no group yet.
+            && status.silent.is_some()
+            && status.group(group).is_none()
+        {
+            return;
+        }
+        tokio::time::sleep(REMOVAL_POLL_INTERVAL).await;
+    }
 }

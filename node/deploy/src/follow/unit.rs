@@ -129,14 +129,40 @@ async fn unordered_group(
 
 /// Stops and removes the unit.
 pub fn uninstall(group: &GroupName) -> Result<(), Failed> {
-    let (file, unit) = (path(group), name(group));
-    if !file.exists() {
+    if !path(group).exists() {
         return Err(Failed::refused(format!("this server follows nothing for {group}")));
     }
-    systemctl(&["disable", "--now", &unit]).map_err(Failed::error)?;
-    std::fs::remove_file(&file)
+    remove(group, Stop::Now)
+}
+
+/// Time at which a unit that is removed has stopped.
+#[derive(Clone, Copy)]
+pub(super) enum Stop {
+    Now,
+    /// The unit's own process cannot wait for its end.
+    Later,
+}
+
+/// Removes the unit. The follower and `group remove` may both do so at once.
+pub(super) fn remove(group: &GroupName, stop: Stop) -> Result<(), Failed> {
+    let (file, unit) = (path(group), name(group));
+    let disabled = match stop {
+        Stop::Now => systemctl(&["disable", "--now", &unit]),
+        Stop::Later => systemctl(&["disable", &unit]),
+    };
+    disabled.or_else(|why| if file.exists() { Err(Failed::error(why)) } else { Ok(()) })?;
+    baton_files::remove::tree(&file)
         .map_err(|error| Failed::error(format!("{}: {error}", file.display())))?;
-    systemctl(&["daemon-reload"]).map_err(Failed::error)
+    systemctl(&["daemon-reload"]).map_err(Failed::error)?;
+    // This fails if the unit has stopped already.
+    let _ = systemctl(&["stop", "--no-block", &unit]);
+    Ok(())
+}
+
+/// Returns whether this process is the group's unit.
+pub(super) fn is_this_process(group: &GroupName) -> bool {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    groups.lines().any(|line| line.ends_with(&format!("/{}", name(group))))
 }
 
 fn text(settings: &Settings) -> String {

@@ -59,7 +59,8 @@ pub(super) async fn deploy(
             queues: request.queue.is_some(),
         };
         let submitted: Submitted = link.call(&Step::Submit(submission)).await?;
-        job = Some(submitted.id);
+        // The job of an earlier command is not this one's to cancel.
+        job = Some(submitted.id).filter(|_| !submitted.is_repeated);
         let mut release = Chosen::named(&link.watch(submitted, version.as_ref()).await?);
         (job, release.traits) = (None, traits);
         roll_out(caller, request, &release).await

@@ -55,7 +55,7 @@ pub(crate) async fn find_builder(
     })
 }
 
-/// Deploys sources with the key of this server. The job ends with this process, unless that [detaches](detach) first.
+/// Deploys sources with the key of this server. A job that this process owns ends with it, unless it [detaches](detach) first.
 pub(crate) async fn on_this_server(
     caller: &Caller,
     request: &Request,
@@ -129,14 +129,14 @@ pub fn detach() {
     build_job::all().for_each(Job::detach);
 }
 
-/// Ends the jobs for the upload of a laptop.
+/// Ends the jobs for the upload of a laptop. If the owner of a job stays, the laptop was only a second watcher.
 pub async fn cancel(upload: ChunkHash) -> Result<(), Failed> {
     let is_meant =
         |spec: Spec| matches!(spec.task, Task::Own { upload: Some(own), .. } if own == upload);
     let begun = Instant::now();
     while begun.elapsed() < HANGS_UP_WITHIN {
         build_job::all()
-            .filter(|job| job.spec().is_some_and(is_meant))
+            .filter(|job| job.spec().is_some_and(is_meant) && !job.is_shared())
             .try_for_each(Job::cancel)?;
         tokio::time::sleep(LOOK_EVERY).await;
     }

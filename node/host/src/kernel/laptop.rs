@@ -48,7 +48,6 @@ unsupported! {
     share_blocks(&File, &File) -> io::Result<()>;
     open_entry(&Path) -> io::Result<File>;
     open_below(&File, &Path) -> io::Result<File>;
-    mount_id(&File) -> io::Result<u64>;
     make_pipe(&Path) -> rustix::io::Result<()>;
     resize_pipe(impl AsFd, usize) -> io::Result<()>;
     open_process(Pid) -> rustix::io::Result<OwnedFd>;

@@ -1,13 +1,13 @@
 //! Calls of Linux.
 
 use std::ffi::CStr;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, FallocateFlags, Mode, OFlags, ResolveFlags, StatxFlags, statx};
+use rustix::fs::{CWD, FallocateFlags, Mode, OFlags, ResolveFlags};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use rustix::time::ClockId;
@@ -71,18 +71,6 @@ pub fn open_below(directory: &File, path: &Path) -> io::Result<File> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
     let way = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
     Ok(rustix::fs::openat2(directory, path, flags, Mode::empty(), way)?.into())
-}
-
-/// Returns the number of the mount on which an open file lies.
-pub fn mount_id(file: &File) -> io::Result<u64> {
-    let known = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID).ok();
-    if let Some(known) = known.filter(|it| it.stx_mask & StatxFlags::MNT_ID.bits() != 0) {
-        return Ok(known.stx_mnt_id);
-    }
-    // Before Linux 5.8, only this slower way tells it.
-    let facts = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
-    let id = facts.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
-    id.ok_or_else(|| io::Error::other("the kernel does not name the mount of a file"))
 }
 
 /// Returns whether nobody else has a file open or waits to open it. Until the file is closed here, the kernel then lets others wait.

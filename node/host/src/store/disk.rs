@@ -75,7 +75,10 @@ pub(super) fn remove_files(path: &Path, hashes: &HashCache) -> io::Result<()> {
         for entry in dir.entries()? {
             let (name, kind) = (entry.file_name(), entry.file_type()?);
             if kind.is_dir() {
-                remove_in(&Anchor::open(&dir.join(&name))?, hashes)?;
+                let inner = Anchor::open(&dir.join(&name))?;
+                if inner.is_on_mount_of(dir)? {
+                    remove_in(&inner, hashes)?;
+                }
             } else if kind.is_file() {
                 let unlink = || Ok(unlinkat(dir.file(), &name, AtFlags::empty())?);
                 hashes.unlink(dir, name.as_ref(), unlink)?;
@@ -88,10 +91,10 @@ pub(super) fn remove_files(path: &Path, hashes: &HashCache) -> io::Result<()> {
 
 /// Removes a directory with all its content, even where the modes in it forbid that.
 pub(super) fn remove_tree(path: &Path) -> Result<(), StoreError> {
-    match fs::remove_dir_all(path) {
+    match baton_files::remove::tree(path) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             unlock(path)?;
-            fs::remove_dir_all(path).at("remove", path)?;
+            baton_files::remove::tree(path).at("remove", path)?;
         }
         removed => removed.at("remove", path)?,
     }

@@ -46,13 +46,23 @@ impl Place {
         }
     }
 
-    fn make(&self, path: &Path) -> io::Result<()> {
-        match path.symlink_metadata() {
-            Ok(_) if self.is_at(path) => return Ok(()),
-            Ok(found) if found.is_dir() => fs::remove_dir_all(path)?,
-            Ok(_) => fs::remove_file(path)?,
-            Err(_) => path.parent().map_or(Ok(()), make_public)?,
+    fn make(&self, tree: &Path, inside: &Path) -> io::Result<()> {
+        // A link of the release, or an earlier place, would lead root's deletion out of the tree.
+        let make_missing: crate::anchor::Maker = |path| match path.symlink_metadata() {
+            Ok(found) if found.is_dir() => Ok(()),
+            Ok(_) => Err(io::Error::other(format!(
+                "{} is no directory",
+                path.file_name().unwrap_or_default().display()
+            ))),
+            Err(_) => make_public(path),
+        };
+        let parent =
+            Anchor::open(tree)?.below_with(inside.parent().unwrap_or(inside), make_missing)?;
+        let path = &parent.join(inside.file_name().unwrap_or_default());
+        if self.is_at(path) {
+            return Ok(());
         }
+        baton_files::remove::tree(path)?;
         match self {
             Self::Directory => make_public(path),
             Self::File => Access::Public.new_file(path).map(drop),
@@ -71,7 +81,10 @@ impl Store {
         places: &[(PathBuf, Place)],
     ) -> Result<PathBuf, StoreError> {
         let tree = self.tree(release)?;
-        if places.iter().all(|(path, place)| place.is_at(&tree.join(path))) {
+        let is_inside = |path: &Path| {
+            path.ancestors().skip(1).all(|parent| Place::Directory.is_at(&tree.join(parent)))
+        };
+        if places.iter().all(|(path, place)| is_inside(path) && place.is_at(&tree.join(path))) {
             return Ok(tree);
         }
         let hash = blake3::hash(format!("{places:?}").as_bytes()).to_hex();
@@ -87,7 +100,7 @@ impl Store {
         // The next start of the daemon removes what a crash leaves under such a name.
         let new = self.layout.staging().join(format!("pack-{}", self.next_number()));
         let made = mirror(&tree, &new, &self.hashes)
-            .and_then(|()| places.iter().try_for_each(|(path, place)| place.make(&new.join(path))))
+            .and_then(|()| places.iter().try_for_each(|(path, place)| place.make(&new, path)))
             .at("make the places of `persist` for", &tree)
             .and_then(|()| disk::sync_all(&new))
             .and_then(|()| disk::rename(&new, &mountable));

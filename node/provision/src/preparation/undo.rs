@@ -13,6 +13,7 @@ use baton_files::engine::Engine;
 use baton_files::file::replace;
 use baton_files::image;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
+use baton_host::build_caches;
 use baton_host::config::{BalancerKind, Config, directory_of, edit};
 use baton_host::line_files::{self, PRESETS, place, text_at};
 use baton_host::nginx::site_settings::Hop;
@@ -70,7 +71,10 @@ pub fn undo(group: &GroupName, stays: Option<Staying>) -> Result<Kept, String> {
     let mut undo = Undo { group, config: config_in(&config_text()?)?, kept: Kept::default() };
     let is_gone = stays.is_none();
     if is_gone && Path::new(systemd::UNITS).join(follower_unit(group)).exists() {
-        baton_deploy::follow::uninstall(group).map_err(|failed| failed.message)?;
+        // The follower also removes its unit by itself.
+        let is_left = || Path::new(systemd::UNITS).join(follower_unit(group)).exists();
+        baton_deploy::follow::uninstall(group)
+            .or_else(|failed| if is_left() { Err(failed.message) } else { Ok(()) })?;
     }
     let stays = stays.unwrap_or_default();
     undo.kept.has_role = stays.service || stays.front || stays.builds;
@@ -100,13 +104,7 @@ pub fn undo(group: &GroupName, stays: Option<Staying>) -> Result<Kept, String> {
     }
     if !stays.service && !stays.builds {
         undo.remove_images()?;
-        for place in caches::places(group) {
-            if place.is_dir() {
-                fs::remove_dir_all(&place).map_err(at(&place))
-            } else {
-                delete(&place)
-            }?;
-        }
+        undo.remove_caches()?;
     }
     // The daemon has deleted the releases, and only an empty directory goes here.
     service_directories().for_each(|service| _ = fs::remove_dir(service));
@@ -127,6 +125,20 @@ pub fn undo(group: &GroupName, stays: Option<Staying>) -> Result<Kept, String> {
 impl Undo<'_> {
     fn keep(&mut self, place: &Path) {
         self.kept.own.push(place.display().to_string());
+    }
+
+    /// Removes what builds have left, and lists what an admin has put there.
+    fn remove_caches(&mut self) -> Result<(), String> {
+        let home = build_caches::home(self.group);
+        let staying = build_caches::remove(self.group).map_err(at(&home))?;
+        staying.foreign.iter().chain(&staying.mounts).for_each(|path| self.keep(&home.join(path)));
+        let _ = fs::remove_dir(&home); // only if it is empty, and neither a link nor a mount
+        for place in caches::places(self.group) {
+            if place.is_symlink() || baton_files::remove::tree(&place).is_err() {
+                self.keep(&place);
+            }
+        }
+        Ok(())
     }
 
     fn note_package(&mut self, package: &str) {

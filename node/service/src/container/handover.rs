@@ -166,7 +166,7 @@ async fn copy(
 ) -> Result<(), String> {
     let failed = |error: io::Error| error.to_string();
     let staging = place.with_file_name("baton-new");
-    let _ = fs::remove_dir_all(&staging); // of a daemon that was killed
+    let _ = baton_files::remove::tree(&staging); // of a daemon that was killed
     Access::Private.new_directory(&staging).map_err(failed)?;
     let (archive, pipe) = io::pipe().map_err(failed)?;
     let mut tar = tokio::process::Command::new("tar");
@@ -199,6 +199,6 @@ async fn copy(
         }
         _ => Err("it is no directory".to_owned()),
     });
-    let _ = fs::remove_dir_all(&staging);
+    let _ = baton_files::remove::tree(&staging);
     result
 }

@@ -284,7 +284,7 @@ fn remove_history(directory: &Path) -> std::io::Result<()> {
             let entry = entry?;
             let is_directory = entry.file_type()?.is_dir();
             match (entry.file_name() == ".git", is_directory) {
-                (true, true) => std::fs::remove_dir_all(entry.path())?,
+                (true, true) => baton_files::remove::tree(entry.path())?,
                 (true, false) => std::fs::remove_file(entry.path())?,
                 (false, true) => directories.push(entry.path()),
                 (false, false) => {}

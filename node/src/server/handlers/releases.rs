@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use axum::Json;
 use axum::extract::State;
+use baton_api::wall_clock::VERSION_ATTEMPTS;
 use baton_protocol::node::{Failure, Operation};
 
 use super::{Body, Node, Reply};
@@ -25,13 +26,23 @@ pub(crate) async fn seed(
 
 /// Makes a release, and registers it in the mesh.
 pub(crate) async fn seed_and_register(node: &NodeHandle, seed: Seed) -> Reply<view::SeededView> {
-    let seeded = node.seed(seed).await.map_err(|error| match error {
-        SeedError::Ending | SeedError::Unsigned => Problem::busy(error),
-        SeedError::Incomplete(_) => Problem::new(ProblemKind::Conflict, error),
-        _ => Problem::refused(error),
-    })?;
-    let header = seeded.header.header().map_err(Problem::refused)?;
-    let registered = node.operate(Operation::Register { header: seeded.header.clone() }).await;
+    let mut attempts =
+        if seed.version.is_none() && seed.source.is_dir() { VERSION_ATTEMPTS } else { 1 };
+    let (seeded, header, registered) = loop {
+        let seeded = node.seed(seed.clone()).await.map_err(|error| match error {
+            SeedError::Ending | SeedError::Unsigned => Problem::busy(error),
+            SeedError::Incomplete(_) => Problem::new(ProblemKind::Conflict, error),
+            _ => Problem::refused(error),
+        })?;
+        let header = seeded.header.header().map_err(Problem::refused)?;
+        attempts -= 1;
+        match node.operate(Operation::Register { header: seeded.header.clone() }).await {
+            // Another server has chosen the same second.
+            Err(Failure::Refused(why)) if attempts > 0 && why.contains(header.version.as_str()) => {
+            }
+            registered => break (seeded, header, registered),
+        }
+    };
     let obstacle = match registered {
         Ok(_) => None,
         Err(Failure::NoQuorum(why)) => Some(format!("no quorum: {why}")),

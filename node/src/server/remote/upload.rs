@@ -37,11 +37,18 @@ pub(super) struct Received {
 }
 
 impl Uploads {
-    /// Empties the directory of what an earlier daemon has left, or creates it.
+    /// Deletes the uploads that an earlier daemon has left, or creates the directory.
     pub(super) fn in_directory(directory: PathBuf) -> io::Result<Self> {
-        match std::fs::remove_dir_all(&directory) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => Access::Private.new_directory(&directory)?,
+        // An admin may have linked or mounted a larger disk here, which has other files, too.
+        if !directory.is_dir() {
+            Access::Private.new_directory(&directory)?;
+        }
+        for entry in directory.read_dir()? {
+            let path = entry?.path();
+            let number = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".release"));
+            if number.is_some_and(|number| number.parse::<u64>().is_ok()) {
+                std::fs::remove_file(path)?;
+            }
         }
         Ok(Self { directory, last: Arc::default() })
     }

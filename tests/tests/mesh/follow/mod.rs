@@ -378,3 +378,16 @@ fn without_an_asset_the_files_of_the_tag_are_deployed() {
     runs(&mesh, "tagged");
     assert_eq!(api.state(&commit), ("success".to_owned(), "web runs v1".to_owned()));
 }
+
+#[test]
+fn follower_ends_when_its_group_is_removed() {
+    let (mesh, api) = (Mesh::start(3, "1"), Github::start());
+    Sources::new(&mesh).push("v1", "");
+    let mut follower = Follower::start(&mesh, 0, &api, &[]);
+    runs(&mesh, "v1");
+    wait("the rollout has ended", || {
+        (mesh.cli(0, &["rollout", "show", "--wait"]).code == 0).then_some(())
+    });
+    mesh.cli(0, &["group", "remove", "web", "--yes"]).code(0);
+    assert!(wait("the follower ends", || follower.0.try_wait().unwrap()).success());
+}

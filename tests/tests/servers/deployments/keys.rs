@@ -62,6 +62,14 @@ fn a_job_outlasts_its_connection_and_ends_with_ctrl_c_or_with_its_key() {
     assert!(command.wait().unwrap().success());
     assert_eq!(page(), "one two three");
 
+    // A second command only watches.
+    let mut command = begin("watched");
+    let interrupted = "timeout -s INT 600 env {} >~/second 2>&1 & until grep -q 'this one watches' ~/second; do sleep 0.1; done; kill -INT $!; ! wait $!";
+    typed(&lab, &interrupted.replace("{}", &deploy), 0);
+    web2.output("rm /srv/hold");
+    assert!(command.wait().unwrap().success());
+    typed(&lab, "git reset -q --hard HEAD~", 0);
+
     for signal in ["INT", "TERM"] {
         let mut command = begin(signal);
         laptop.output(&format!("kill -{signal} $(cat ~ann/pid)"));

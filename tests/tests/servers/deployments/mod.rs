@@ -1,5 +1,6 @@
 //! Deployments with a build: ssh, `--remote` and `follow` build the same projects, as a job on the right server.
 
+mod build_home;
 mod examples;
 mod keys;
 

@@ -57,7 +57,7 @@ impl NewCopy {
     /// Begins the copy of a container. Nothing is written unless a file is added.
     pub(super) fn begin(directory: &Path, name: &str, container: &Present) -> Self {
         let staging = directory.join(format!(".{name}"));
-        let _ = fs::remove_dir_all(&staging); // of a copy that was killed
+        let _ = baton_files::remove::tree(&staging); // of a copy that was killed
         let now = Timestamp::now();
         let age = container
             .created
@@ -102,7 +102,7 @@ impl NewCopy {
 
     fn publish(&self) -> io::Result<Option<PathBuf>> {
         if self.bytes == 0 {
-            let _ = fs::remove_dir_all(&self.staging);
+            let _ = baton_files::remove::tree(&self.staging);
             return Ok(None);
         }
         let (directory, copy) =
@@ -115,34 +115,41 @@ impl NewCopy {
             ))
         };
         // A container whose removal has failed comes here again.
-        let earlier =
-            names()?.into_iter().find(|name| name.split('_').nth(1) == self.name.split('_').nth(1));
+        let earlier = names()?.into_iter().find(|name| {
+            age_of(name).is_some() && name.split('_').nth(1) == self.name.split('_').nth(1)
+        });
         if let Some(earlier) =
             earlier.as_ref().filter(|it| self.excess.is_some() || **it == self.name)
         {
-            return fs::remove_dir_all(&self.staging).map(|()| Some(directory.join(earlier)));
+            return baton_files::remove::tree(&self.staging)
+                .map(|()| Some(directory.join(earlier)));
         }
         fs::rename(&self.staging, &copy)?;
         File::open(&directory)?.sync_all()?;
         if let Some(earlier) = earlier {
-            let _ = fs::remove_dir_all(directory.join(earlier)); // it may lack a file
+            let _ = baton_files::remove::tree(directory.join(earlier)); // it may lack a file
         }
         for old in expired(names()?) {
-            let _ = fs::remove_dir_all(directory.join(old)); // a worker's unit may be doing the same
+            let _ = baton_files::remove::tree(directory.join(old)); // a worker's unit may be doing the same
         }
         Ok(Some(copy))
     }
 }
 
-/// Returns the names of the copies that are too many. A directory that a person has renamed is no copy.
-fn expired(names: Vec<String>) -> Vec<String> {
-    let age = |name: &str| match Vec::from_iter(name.split('_'))[..] {
+/// Returns the age that its container had, from the name of a copy. A directory that a person has renamed is no copy.
+fn age_of(name: &str) -> Option<u64> {
+    match Vec::from_iter(name.split('_'))[..] {
         [time, _, age] if time.len() == "20300102T030405Z".len() => {
-            age.strip_suffix('s')?.parse::<u64>().ok()
+            age.strip_suffix('s')?.parse().ok()
         }
         _ => None,
-    };
-    let mut copies = Vec::from_iter(names.into_iter().filter_map(|name| Some((age(&name)?, name))));
+    }
+}
+
+/// Returns the names of the copies that are too many.
+fn expired(names: Vec<String>) -> Vec<String> {
+    let mut copies =
+        Vec::from_iter(names.into_iter().filter_map(|name| Some((age_of(&name)?, name))));
     copies.sort_by(|(_, one), (_, other)| one.cmp(other));
     copies.truncate(copies.len().saturating_sub(COPIES_KEPT));
     copies.sort_by_key(|(age, _)| Reverse(*age));

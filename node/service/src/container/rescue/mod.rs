@@ -133,7 +133,7 @@ async fn rescue(
         Ok(Err(why)) => why,
         Err(_) => format!("the copy has taken over {COPY_TIMEOUT:?}"),
     };
-    let _ = std::fs::remove_dir_all(staging);
+    let _ = baton_files::remove::tree(staging);
     if !is_stopped {
         return Err(why); // under another name, it would keep the port of the service
     }

@@ -1,0 +1,52 @@
+//! Automatic versions that the daemon and the builds of this server have handed out. Their releases may not exist for minutes.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use baton_api::wall_clock::date_version;
+use baton_files::access::Access;
+use baton_protocol::id::Version;
+
+/// File in the data directory with the latest of them, one in each line.
+const FILE: &str = "versions";
+
+/// Versions in that file. No more releases are begun at once.
+const KEPT: usize = 64;
+
+/// Returns an automatic version that is not `taken`, and that no other process of this server gets. Blocks.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn reserve(data_dir: &Path, taken: impl IntoIterator<Item = Version>) -> io::Result<Version> {
+    let path = data_dir.join(FILE);
+    let lock = Access::Private.kept_file(&path).and_then(|_| File::open(&path))?;
+    lock.lock()?;
+    let text = String::from_utf8_lossy(&std::fs::read(&path)?).into_owned();
+    let mut reserved = Vec::from_iter(text.lines().filter_map(|line| line.parse::<Version>().ok()));
+    let version = date_version(taken.into_iter().chain(reserved.clone()));
+    reserved.push(version.clone());
+    let latest = reserved.iter().skip(reserved.len().saturating_sub(KEPT));
+    Access::Private
+        .write(&path, String::from_iter(latest.map(|version| format!("{version}\n"))))?;
+    Ok(version)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn simultaneous_releases_get_different_versions() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let versions = std::thread::scope(|scope| {
+            let threads = Vec::from_iter(
+                (0..8).map(|_| scope.spawn(|| reserve(data_dir.path(), []).unwrap())),
+            );
+            BTreeSet::from_iter(threads.into_iter().map(|thread| thread.join().unwrap()))
+        });
+        assert_eq!(versions.len(), 8);
+    }
+}

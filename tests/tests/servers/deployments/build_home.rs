@@ -1,0 +1,77 @@
+//! An admin's files in the home of a group's builds outlast each removal of the caches.
+
+use baton_tests::lab::System;
+use baton_tests::lab::laptop::LAPTOP;
+
+use super::{READY, open_witness, with_key};
+use crate::groups::{from_laptop, typed};
+use crate::laptop::assert_has;
+
+/// Project whose page has the settings and the cache that its build has seen. The build waits while the server has the file `/srv/hold`.
+const RELEASE: &str = r#"service = "shop"
+build.install = ["sh", "-ec", "test ! -e /srv/fail"]
+build.command = ["sh", "-ec", "mkdir -p ~/.m2/repository; cat source >>~/.m2/repository/builds; for i in $(seq 1200); do test -e /srv/hold || break; sleep 0.1; done; cat ~/.npmrc ~/.m2/repository/builds | xargs >index.html"]
+run.command = ["busybox", "httpd", "-f", "-p", "${port}"]
+"#;
+
+const HOME: &str = "/var/cache/baton/web";
+
+#[test]
+fn files_and_mounts_of_an_admin_stay_in_the_home_of_builds() {
+    let Some(lab) = from_laptop(System::Usual, &[]) else { return };
+    let (laptop, web) = (&lab[LAPTOP], &lab["web1"]);
+    laptop.put_in_project("baton.toml", &[RELEASE, READY].concat());
+    open_witness(&lab);
+    typed(
+        &lab,
+        "baton group create web --servers web1 --port 8000 && baton group set web --min-healthy 1s --allow-downtime",
+        0,
+    );
+    typed(&lab, "baton key new robot --service shop --deploy web >~/robot.key", 0);
+    let deploy = |source: &str, command: &str, code| {
+        typed(&lab, &format!("echo {source} >source && {command}"), code)
+    };
+    let page = || web.output("curl -sf localhost:8000");
+    let has_all =
+        || web.output(&format!("cd {HOME} && ls .npmrc .m2/settings.xml disk/file link/file"));
+
+    // The settings are there before the first build, and the mount has a file of the build's user.
+    web.output(&format!("umask 077 && mkdir -p {HOME}/.m2 && cd {HOME} && echo mirror >.npmrc && touch .m2/settings.xml"));
+    deploy("key", &format!("{} deploy", with_key("robot")), 0);
+    web.output(&format!(
+        "install -d -o baton_build-web /srv/disk {HOME}/disk && install -o baton_build-web /dev/null /srv/disk/file \
+         && mount --bind /srv/disk {HOME}/disk && ln -s /srv/disk {HOME}/link"
+    ));
+    web.output("touch /srv/fail");
+    deploy("failed", "baton deploy --clean-build", 2);
+    web.output("rm /srv/fail");
+    deploy("two", "baton deploy", 0);
+    assert_eq!(page(), "mirror key two");
+    has_all();
+
+    typed(&lab, "baton key remove robot", 0);
+    assert_has(
+        &deploy("three", "baton deploy", 0),
+        &["uses no cache", "web/disk is a mount point"],
+    );
+    assert_eq!(page(), "mirror three");
+    deploy("four", "baton deploy --clean-build", 0);
+    assert_eq!(page(), "mirror four");
+
+    // The Ctrl-C of a second laptop command leaves the build to the first.
+    web.output("touch /srv/hold");
+    let mut first = laptop.typing("echo five >source && exec baton deploy").spawn().unwrap();
+    web.wait_for(&format!("grep -qx five {HOME}/.m2/repository/builds"));
+    typed(
+        &lab,
+        "timeout -s INT 600 baton deploy >~/second 2>&1 & until grep -q 'this one watches' ~/second; do sleep 0.1; done; kill -INT $!; ! wait $!",
+        0,
+    );
+    web.output("rm /srv/hold");
+    assert!(first.wait().unwrap().success());
+
+    assert_has(&typed(&lab, "baton group remove web --yes", 0), &["web/.npmrc"]);
+    has_all();
+    web.output(&format!("test ! -e {HOME}/.m2/repository && dpkg --purge baton"));
+    has_all();
+}
