@@ -4,6 +4,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GroupName, Version};
@@ -23,7 +24,7 @@ use baton_api::exit::{Exit, Failed};
 use baton_api::remote_request::Offered;
 use baton_api::routes;
 use baton_api::view::{Plan, SeededView, bytes};
-use baton_api::wall_clock::{VERSION_ATTEMPTS, date_version};
+use baton_api::wall_clock::{VERSION_ATTEMPTS, VERSION_TAKEN, date_version, since_1970};
 use baton_files::runnable::check_runnable;
 use baton_host::connection::connect;
 use baton_host::store::ReleaseFile;
@@ -123,9 +124,14 @@ async fn upload(
         let version = date_version(taken.clone());
         match upload_as(caller, server, (source, request), version.clone(), || Ok(())).await {
             Err(failed)
-                if failed.message.contains(version.as_str()) && taken.len() < VERSION_ATTEMPTS =>
+                if failed.message.contains(VERSION_TAKEN) && taken.len() < VERSION_ATTEMPTS =>
             {
-                taken.push(version)
+                taken.push(version);
+                // The sequence number is the time, too, and must be higher than that of the other release.
+                tokio::time::sleep(Duration::from_millis(
+                    (1000 - since_1970().subsec_millis()).into(),
+                ))
+                .await;
             }
             uploaded => return uploaded,
         }

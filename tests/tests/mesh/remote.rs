@@ -286,7 +286,11 @@ fn releases_that_begin_at_once_get_different_versions() {
     });
     std::thread::scope(|scope| {
         for mut command in commands {
-            scope.spawn(move || run(&mut command).code(0));
+            // A release that was made later may have overtaken this one in the queue.
+            scope.spawn(move || {
+                let ended = run(&mut command);
+                assert!(ended.code == 0 || ended.stderr.contains("is not newer"), "{ended:?}");
+            });
         }
     });
     assert_eq!(mesh.json(0, "release list").unwrap().as_array().unwrap().len(), sources.len());

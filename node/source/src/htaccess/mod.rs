@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use baton_files::saved;
-use baton_protocol::baton_toml::site::{ANY_DIRECTORY, check_closed, closes};
+use baton_protocol::baton_toml::site::{ANY_DIRECTORY, CLOSED_MAX, check_closed, closes};
 
 pub use parser::Line;
 use parser::{Action, Htaccess, Rewrite};
@@ -53,6 +53,8 @@ pub struct Gap {
 pub enum Reason {
     /// The rule closes the whole site.
     WholeSite,
+    /// The rule serves a subdirectory in place of the root.
+    OtherRoot,
     /// The pattern has a form that only PCRE knows, or the file cannot be read.
     Unreadable,
     /// The rule depends on the client or the request.
@@ -61,6 +63,8 @@ pub enum Reason {
     LaterFiles,
     /// The rule lets some clients in, and `closed` lets in none.
     Restriction,
+    /// The rule lets a script answer for files, and `closed` refuses these requests.
+    Script,
     /// The rule protects no file: a redirect, a route or a header.
     NoProtection,
 }
@@ -122,9 +126,19 @@ impl<'a> Coverage<'a> {
             files.iter().flat_map(|file| file.ancestors().skip(1)).map(Path::to_owned),
         );
         directories.retain(|directory| !is_hidden(directory));
-        directories.extend(later_directories(site, &words));
         let visible = files.iter().filter(|file| !is_hidden(file));
         let requests = Vec::from_iter(visible.map(|file| (file.clone(), site.refusal(file))));
+        let hiding = BTreeSet::from_iter(requests.iter().filter_map(|(_, rule)| *rule));
+        // `closed` holds in any letter case.
+        let known = BTreeSet::from_iter(
+            directories.iter().map(|directory| directory.as_os_str().to_ascii_lowercase()),
+        );
+        let missing = later_directories(site, &words, &hiding).into_iter();
+        for directory in
+            missing.filter(|directory| !known.contains(&directory.as_os_str().to_ascii_lowercase()))
+        {
+            directories.extend(directory.ancestors().map(Path::to_owned));
+        }
         let made_up = |directory: &Path, extension: &str| {
             let path = directory.join(format!("a1.{extension}"));
             let rule = site.refusal(&path);
@@ -194,7 +208,12 @@ impl<'a> Coverage<'a> {
             self.used.insert(rule);
             closed.extend(entry);
         }
-        closed.into_iter().collect()
+        let open_files =
+            requests.iter().filter(|(_, rule)| rule.is_none()).map(|(path, _)| path.as_path());
+        compact(
+            closed,
+            &BTreeSet::from_iter(open_files.chain([site.root]).flat_map(Path::ancestors)),
+        )
     }
 
     /// Returns the rules of one file that the entries do not replace.
@@ -242,10 +261,25 @@ impl<'a> Coverage<'a> {
                         .unwrap_or(Reason::NoProtection),
                 )
             }
+            Action::Replace(target)
+                if target.ends_with(".php")
+                    && site.resolve(directory, target) != site.root.join("index.php")
+                    && rule.pattern.regex.is_some() =>
+            {
+                Some(Reason::Script)
+            }
             Action::Refuse | Action::Replace(_) => {
                 of_denial(&rule.line, rule.pattern.regex.is_some())
             }
-            Action::Move => Some(Reason::NoProtection),
+            Action::Move(start)
+                if start.ends_with('/')
+                    && !start.contains(':')
+                    && rule.pattern.matches("a1") == Some(true)
+                    && site.resolve(directory, start) != site.root =>
+            {
+                Some(Reason::OtherRoot)
+            }
+            Action::Move(_) => Some(Reason::NoProtection),
         };
         let mut found = Vec::new();
         let sections = file.sections.iter().map(|section| (&section.access, Some(section)));
@@ -300,20 +334,66 @@ fn words(site: &Site<'_>) -> BTreeSet<String> {
     words.into_iter().take(WORDS_MAX).collect()
 }
 
-/// Returns the directories that a rule refuses by name, whether the project has them or not. A rewritten one could be a route.
-fn later_directories(site: &Site<'_>, words: &BTreeSet<String>) -> Vec<PathBuf> {
+/// Returns the directories that a rule refuses by name, whether the project has them or not. A rewritten one could be a route, unless
+/// its rule is `hiding` other files.
+fn later_directories(
+    site: &Site<'_>,
+    words: &BTreeSet<String>,
+    hiding: &BTreeSet<Rule<'_>>,
+) -> Vec<PathBuf> {
+    let rewrites = |own: &Path| {
+        site.files.get(own).into_iter().flat_map(|file| file.rewrites.iter().flatten())
+    };
     let is_refused = |directory: &Path| {
         site.refusal(&directory.join("a1.dat")).is_some_and(|(own, line)| {
-            let mut rewrites =
-                site.files.get(own).into_iter().flat_map(|file| file.rewrites.iter().flatten());
-            !rewrites.any(|rule| rule.line == *line && rule.action != Action::Refuse)
+            hiding.contains(&(own, line))
+                || !rewrites(own).any(|rule| rule.line == *line && rule.action != Action::Refuse)
         })
     };
-    let parents = site.files.keys().filter(|parent| !is_refused(&parent.join("a1")));
-    parents
-        .flat_map(|parent| words.iter().map(|word| parent.join(word)))
-        .filter(|directory| is_refused(directory))
-        .collect()
+    // `^content/(pages|tmp)/` names directories below `content`.
+    let fixed_start = |rule: &Rewrite| {
+        let start = rule
+            .pattern
+            .text
+            .strip_prefix('^')?
+            .split(|sign: char| !sign.is_ascii_alphanumeric() && !"_-/".contains(sign))
+            .next()?;
+        Some(start.rsplit_once('/')?.0.trim_start_matches('/').to_owned())
+    };
+    let starts = |own: &&Path| {
+        Vec::from_iter(
+            rewrites(own)
+                .filter_map(fixed_start)
+                .chain([String::new()])
+                .map(|start| own.join(start)),
+        )
+    };
+    let mut parents = BTreeSet::from_iter(site.files.keys().flat_map(starts));
+    parents.retain(|parent| !is_refused(&parent.join("a1")));
+    let all = parents.iter().flat_map(|parent| words.iter().map(|word| parent.join(word)));
+    all.filter(|directory| is_refused(directory)).collect()
+}
+
+/// Replaces entries by their directories, the fullest first, while there are too many. A directory that leads to `open` files stays.
+fn compact(mut closed: BTreeSet<String>, open: &BTreeSet<&Path>) -> Vec<String> {
+    let mut below = BTreeMap::<_, Vec<_>>::new();
+    for entry in closed.iter().filter(|entry| !entry.starts_with(ANY_DIRECTORY)) {
+        let outermost = Path::new(entry)
+            .ancestors()
+            .skip(1)
+            .take_while(|directory| !open.contains(directory))
+            .last();
+        if let Some(directory) = outermost.and_then(Path::to_str) {
+            below.entry(directory.to_owned()).or_default().push(entry.clone());
+        }
+    }
+    let mut below = Vec::from_iter(below.into_iter().filter(|(_, entries)| entries.len() > 2));
+    below.sort_by_key(|(_, entries)| entries.len());
+    while let Some((directory, entries)) = below.pop_if(|_| closed.len() > CLOSED_MAX / 2) {
+        entries.iter().for_each(|entry| _ = closed.remove(entry));
+        closed.insert(directory);
+    }
+    closed.into_iter().collect()
 }
 
 /// Returns whether the site closes a path by itself.

@@ -102,8 +102,8 @@ pub(super) enum Action {
     Refuse,
     /// This script, page or URL answers in place of the file.
     Replace(String),
-    /// The request moves to a path that depends on its own.
-    Move,
+    /// The request moves to a path that begins with this text, and goes on with a part of its own.
+    Move(String),
 }
 
 impl Access {
@@ -202,7 +202,7 @@ impl Action {
         {
             Self::Replace(path)
         } else {
-            Self::Move
+            Self::Move(path.split(['$', '%']).next().unwrap_or_default().to_owned())
         }
     }
 }
@@ -221,7 +221,7 @@ enum Nesting {
 /// Returns the lines that are no comments. A backslash joins a line to the next.
 fn lines(text: &str) -> Vec<Line> {
     let (mut all, mut continues) = (Vec::<Line>::new(), false);
-    for (index, text) in text.lines().map(str::trim).enumerate() {
+    for (index, text) in text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate() {
         let own = text.strip_suffix('\\');
         match all.last_mut().filter(|_| continues) {
             Some(line) => line.text += own.unwrap_or(text),

@@ -63,7 +63,7 @@ impl Site<'_> {
                 Action::Replace(target) => {
                     !self.is_above_root(directory) && self.resolve(directory, target) != path
                 }
-                Action::Continue | Action::Stop | Action::Move => false,
+                Action::Continue | Action::Stop | Action::Move(_) => false,
             };
             hides.then_some((directory, &rule.line))
         };

@@ -52,6 +52,7 @@ fn each_way_to_hide_a_directory_closes_it() {
         "RewriteCond %{REQUEST_FILENAME} -f\nRewriteRule ^drafts/ index.php [L]",
         "RedirectMatch 404 ^/drafts/",
         "Redirect 403 /drafts",
+        "\u{feff}RewriteRule ^drafts/ - [F]",
         "RewriteRule (^|/)\\.(?!well-known\\/) index.php [L]\nRewriteRule ^drafts/(.*) index.php [L]",
     ] {
         assert_eq!(with_rules(rules), (vec!["drafts".to_owned()], vec![]), "{rules}");
@@ -81,6 +82,8 @@ fn rules_that_are_not_carried_over_are_named() {
         ("AuthType Basic\nRequire valid-user", (Reason::WholeSite, 2)),
         ("RewriteRule ^api/ index.php [L]", (Reason::NoProtection, 1)),
         ("RewriteRule ^old/(.*) /new/$1 [R=301]", (Reason::NoProtection, 1)),
+        ("RewriteRule ^css/(.*)$ min.php?f=$1 [L]", (Reason::Script, 1)),
+        ("RewriteRule ^(.*)$ css/$1 [L]", (Reason::OtherRoot, 1)),
         ("Header set X-Frame-Options DENY", (Reason::NoProtection, 1)),
     ] {
         assert_eq!(with_rules(rules).1, [gap], "{rules}");
@@ -121,4 +124,25 @@ fn rules_above_the_root_do_not_close_the_site() {
         );
         assert_eq!(found, (vec![], vec![]), "{rules}");
     }
+}
+
+#[test]
+fn directories_that_a_rule_names_are_closed_before_they_exist() {
+    assert_eq!(with_rules("RewriteRule ^(drafts|data)/ index.php [L]").0, ["data", "drafts"]);
+    assert_eq!(
+        with_rules("RewriteRule ^content/(pages|tmp)/.*$ - [R=404,L]").0,
+        ["content/pages", "content/tmp"]
+    );
+}
+
+#[test]
+fn many_closed_files_become_their_directory() {
+    let classes = Vec::from_iter((0..100).map(|number| format!("system/src/{number}/a.php")));
+    let mut files = vec![
+        (".htaccess", "RewriteRule ^system/.*\\.php$ - [F]"),
+        ("index.php", ""),
+        ("system/a.css", ""),
+    ];
+    files.extend(classes.iter().map(|path| (path.as_str(), "")));
+    assert_eq!(reviewed("", &files).0, ["system/src"]);
 }

@@ -15,7 +15,7 @@ use crate::htaccess::{self, Gap, Reason};
 const QUOTED_MAX: usize = 3;
 
 /// Bytes of a rule that are shown.
-const QUOTE_BYTES_MAX: usize = 70;
+const QUOTE_BYTES_MAX: usize = 160;
 
 impl Proposal {
     /// Closes what the `.htaccess` files of a site close for Apache, and names the other rules.
@@ -71,6 +71,12 @@ impl Proposal {
             let rules = format!("{}{}", file.display(), lines(&gaps));
             let consequence = match reason {
                 Reason::WholeSite => "The whole site will be public. Protect it with --lines",
+                Reason::OtherRoot => {
+                    "All files outside of that directory will be public. Name it as root under [files]"
+                }
+                Reason::Script => {
+                    "closed under [files] refuses these requests instead. If visitors need them, take the paths out of closed, or use --lines"
+                }
                 Reason::Unreadable => {
                     "baton cannot read that. Add the paths that it protects to closed under [files]"
                 }
@@ -78,7 +84,7 @@ impl Proposal {
                     "That depends on the request. Add the paths that it protects to closed under [files], or use --lines"
                 }
                 Reason::LaterFiles => {
-                    "closed under [files] has only the files that exist now. Add a pattern for those that the application writes"
+                    "That also covers files which the release does not have. If the application writes such files, add their directory or a pattern to closed under [files]"
                 }
                 Reason::Restriction => {
                     "closed under [files] lets nobody in there. To let some clients in, use --lines instead"

@@ -22,17 +22,21 @@ const NAMES: [&str; 10] = [
     "instance",
 ];
 
-/// Extensions of the files that make a directory a part of the program.
-const CODE: [&str; 27] = [
+/// Names among these that no template of a `.gitignore` has, so that the project has chosen them.
+const UPLOADS: [&str; 3] = ["uploads", "upload", "attachments"];
+
+/// Extensions of the programs and templates that make a directory a part of the application.
+const CODE: [&str; 36] = [
     "cjs", "cs", "erb", "ex", "exs", "go", "java", "js", "json", "jsx", "kt", "lua", "mjs", "php",
     "pl", "prisma", "py", "rake", "rb", "rs", "scala", "sh", "sql", "svelte", "ts", "tsx", "vue",
+    "ejs", "haml", "hbs", "j2", "jinja", "phtml", "pug", "tpl", "twig",
 ];
 
 /// Entries of a directory that are searched for code without git.
 const ENTRIES_MAX: usize = 10_000;
 
 /// Bytes of an `index.php` that only keeps a web server from listing its directory.
-const PLACEHOLDER_BYTES_MAX: u64 = 100;
+const PLACEHOLDER_BYTES_MAX: usize = 100;
 
 /// Directories that a build fills. A volume would hide those of the next release.
 const BUILT: [&str; 6] = ["node_modules", "static", "staticfiles", "assets", "bundle", "dist"];
@@ -50,11 +54,11 @@ pub(super) fn is_for_data(path: &str) -> bool {
 fn code_in(project: &Project, directory: &str) -> Option<PathBuf> {
     let is_code = |file: &PathBuf| {
         let is_placeholder = file.ends_with("index.php")
-            && project
-                .0
-                .join(file)
-                .metadata()
-                .is_ok_and(|found| found.len() <= PLACEHOLDER_BYTES_MAX);
+            && project.read_whole(&file.to_string_lossy()).is_ok_and(|text| {
+                text.len() <= PLACEHOLDER_BYTES_MAX
+                    && !text.contains("require")
+                    && !text.contains("include")
+            });
         file.extension().is_some_and(|own| CODE.iter().any(|code| own == *code)) && !is_placeholder
     };
     let full = project.0.join(directory);
@@ -111,7 +115,7 @@ fn in_project(project: &Project, volume: &str, workdir: Option<&str>) -> Option<
     joined("", below.or(existing)?).filter(|path| !path.is_empty())
 }
 
-/// Returns the directories that a line of a `.gitignore` shows to hold data.
+/// Returns the directories that a line of a `.gitignore` shows to hold data. Some may have code, too.
 pub(super) fn ignored(project: &Project) -> Vec<String> {
     // The usual template for Python has `var`, `instance` and `media`, whether the project uses them or not.
     let has_database = Dependencies::of(project).sqlite_driver().is_some();
@@ -127,18 +131,33 @@ pub(super) fn ignored(project: &Project) -> Vec<String> {
             let named = parts.iter().enumerate().filter(|(_, part)| NAMES.contains(part));
             let mut directories =
                 named.map(|(last, _)| parts.get(..=last).unwrap_or_default().join("/"));
-            let directory = directories.find(|directory| !has_code(project, directory));
-            found.extend(
-                directory.filter(|directory| has_database || project.0.join(directory).is_dir()),
-            );
+            // `/db/*.sqlite3` says nothing of the rest of `db`.
+            let whole = path.trim_end_matches(['*', '/']);
+            let directory =
+                directories.find(|directory| directory == whole || !has_code(project, directory));
+            let Some(directory) = directory else { continue };
+            let is_for_uploads = UPLOADS.iter().any(|name| Path::new(&directory).ends_with(name))
+                && !directory.contains('*');
+            // A line without a slash holds at any depth.
+            let mut deeper = Vec::new();
+            if is_for_uploads && UPLOADS.contains(&line.trim_end_matches('/')) {
+                let name = line.trim_end_matches('/');
+                deeper = project.find(&format!("{parent}*/{name} {parent}*/*/{name}"));
+                deeper.retain(|path| crate::git::is_ignored(&project.0, path));
+            }
+            // A fresh clone has no uploads yet.
+            let is_used = has_database
+                || project.0.join(&directory).is_dir()
+                || is_for_uploads && deeper.is_empty();
+            found.extend(is_used.then_some(directory).into_iter().chain(deeper));
         }
     }
     found
 }
 
 impl Proposal {
-    /// Narrows each directory of a framework's `persist` that has code in this project. Later releases could not change that code.
-    pub(super) fn spare_code(&mut self, project: &Project) {
+    /// Narrows each directory of `persist` that has code in this project. Later releases could not change that code.
+    fn spare_code(&mut self, project: &Project) {
         for path in std::mem::take(&mut self.all.persist) {
             let Some(file) = code_in(project, &path) else {
                 self.all.persist.push(path);
@@ -193,10 +212,11 @@ impl Proposal {
             let is_settled =
                 all.persist.iter().chain(&all.writable).chain(&all.assets).any(overlaps);
             if !is_settled && is_plain(&path) && !path.contains([' ', '=', '@', ':']) {
-                kept.push(format!("{path} ({file})"));
+                kept.extend((!has_code(project, &path)).then(|| format!("{path} ({file})")));
                 all.persist.push(path);
             }
         }
+        self.spare_code(project);
         if !kept.is_empty() {
             self.all.assumes.push(format!(
                 "the application keeps data in {}, so --persist has that",

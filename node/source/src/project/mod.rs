@@ -133,7 +133,6 @@ pub fn propose(
                 ))
             })?;
             proposal.prefer(&project, &declared, &candidates);
-            proposal.spare_code(&project);
             proposal.find_data(&project, &declared, candidates.first());
             proposal.require_php(&project);
             proposal.warn_of_migrations(&project);

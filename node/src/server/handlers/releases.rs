@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use axum::Json;
 use axum::extract::State;
-use baton_api::wall_clock::VERSION_ATTEMPTS;
+use baton_api::wall_clock::{VERSION_ATTEMPTS, VERSION_TAKEN};
 use baton_protocol::node::{Failure, Operation};
 
 use super::{Body, Node, Reply};
@@ -38,8 +38,7 @@ pub(crate) async fn seed_and_register(node: &NodeHandle, seed: Seed) -> Reply<vi
         attempts -= 1;
         match node.operate(Operation::Register { header: seeded.header.clone() }).await {
             // Another server has chosen the same second.
-            Err(Failure::Refused(why)) if attempts > 0 && why.contains(header.version.as_str()) => {
-            }
+            Err(Failure::Refused(why)) if attempts > 0 && why.contains(VERSION_TAKEN) => {}
             registered => break (seeded, header, registered),
         }
     };

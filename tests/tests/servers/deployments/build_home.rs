@@ -10,6 +10,7 @@ use crate::laptop::assert_has;
 /// Project whose page has the settings and the cache that its build has seen. The build waits while the server has the file `/srv/hold`.
 const RELEASE: &str = r#"service = "shop"
 build.install = ["sh", "-ec", "test ! -e /srv/fail"]
+build.install_from = ["baton.toml"]
 build.command = ["sh", "-ec", "mkdir -p ~/.m2/repository; cat source >>~/.m2/repository/builds; for i in $(seq 1200); do test -e /srv/hold || break; sleep 0.1; done; cat ~/.npmrc ~/.m2/repository/builds | xargs >index.html"]
 run.command = ["busybox", "httpd", "-f", "-p", "${port}"]
 "#;
@@ -36,7 +37,7 @@ fn files_and_mounts_of_an_admin_stay_in_the_home_of_builds() {
         || web.output(&format!("cd {HOME} && ls .npmrc .m2/settings.xml disk/file link/file"));
 
     // The settings are there before the first build, and the mount has a file of the build's user.
-    web.output(&format!("umask 077 && mkdir -p {HOME}/.m2 && cd {HOME} && echo mirror >.npmrc && touch .m2/settings.xml"));
+    web.output(&format!("mkdir -p {HOME} && cd {HOME} && umask 077 && mkdir .m2 && echo mirror >.npmrc && touch .m2/settings.xml"));
     deploy("key", &format!("{} deploy", with_key("robot")), 0);
     web.output(&format!(
         "install -d -o baton_build-web /srv/disk {HOME}/disk && install -o baton_build-web /dev/null /srv/disk/file \

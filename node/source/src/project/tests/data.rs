@@ -141,3 +141,21 @@ fn rewritten_directory_is_closed_and_other_rules_are_named() {
     );
     assert!(findings.contains("nginx ignores .htaccess, line 2 `RewriteRule ^data/"), "{findings}");
 }
+
+#[test]
+fn ignored_uploads_are_kept_before_they_exist_and_at_any_depth() {
+    let [create, _] = said_in_git(&[("index.php", ""), (".gitignore", "/public/uploads\n")]);
+    assert!(create.contains("--persist public/uploads "), "{create}");
+    let [create, _] = said_in_git(&[
+        ("index.php", ""),
+        (".gitignore", "uploads/\n"),
+        ("admin/uploads/a.jpg", ""),
+    ]);
+    assert!(create.contains("--persist admin/uploads "), "{create}");
+    let [create, findings] = said_in_git(&[
+        ("index.php", ""),
+        (".gitignore", "/data/*\n!/data/views\n"),
+        ("data/views/a.twig", ""),
+    ]);
+    assert!(!create.contains("--persist") && findings.contains("data/views/a.twig"), "{findings}");
+}
