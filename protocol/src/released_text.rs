@@ -7,6 +7,9 @@ use crate::fleet::rollout::HoldReason;
 /// Words that follow "green" or "stage 2" in the reason of a pause for an approval.
 pub const AWAITS_APPROVAL: &str = " awaits your approval.";
 
+/// Part of each refusal of a version that exists already.
+pub const VERSION_TAKEN: &str = "with other content";
+
 /// Beginnings of the reasons of the other holds.
 pub(crate) const SHARED_FAILURE: &str = "most servers fail their probe";
 pub(crate) const SHARED_PAGE: &str = "a page fails on other servers, too";

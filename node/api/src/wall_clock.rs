@@ -26,6 +26,3 @@ pub fn date_version(taken: impl IntoIterator<Item = Version>) -> Version {
 
 /// Automatic versions that a command tries, if other machines have taken them first.
 pub const VERSION_ATTEMPTS: usize = 16;
-
-/// Part of each refusal of a version that exists. Released servers give no code for that.
-pub const VERSION_TAKEN: &str = "with other content";

@@ -24,10 +24,11 @@ use baton_api::exit::{Exit, Failed};
 use baton_api::remote_request::Offered;
 use baton_api::routes;
 use baton_api::view::{Plan, SeededView, bytes};
-use baton_api::wall_clock::{VERSION_ATTEMPTS, VERSION_TAKEN, date_version, since_1970};
+use baton_api::wall_clock::{VERSION_ATTEMPTS, date_version, since_1970};
 use baton_files::runnable::check_runnable;
 use baton_host::connection::connect;
 use baton_host::store::ReleaseFile;
+use baton_protocol::released_text::VERSION_TAKEN;
 use baton_source::{Source, ci, definition};
 
 /// Reads the key from the environment, and returns a client for the first of `servers` that answers.

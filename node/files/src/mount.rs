@@ -1,5 +1,6 @@
 //! Mount on which a file lies.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 
@@ -30,4 +31,20 @@ pub fn id(file: &File) -> io::Result<u64> {
 #[cfg(not(target_os = "linux"))]
 pub fn id(file: &File) -> io::Result<u64> {
     Ok(std::os::unix::fs::MetadataExt::dev(&file.metadata()?))
+}
+
+/// Returns whether an entry of a directory is known to be a mount point. Linux tells that from version 5.8 on.
+pub fn is_point(directory: &File, name: &OsStr) -> bool {
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
+
+        let found = statx(directory, name, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+        found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    }
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _ = (directory, name);
+        false
+    }
 }

@@ -162,6 +162,12 @@ impl Sweep {
                 return Ok(false);
             }
         }
+        if self.effect == Effect::List
+            && kind == FileType::RegularFile
+            && mount::is_point(parent, name)
+        {
+            return Err(ErrorKind::ResourceBusy.into());
+        }
         if !is_own {
             self.found.foreign.push(path.to_owned());
             return Ok(false);

@@ -3,11 +3,15 @@
 use std::time::{Duration, Instant};
 
 use baton_host::line_files;
+use baton_protocol::fleet::group::Group;
 use baton_protocol::fleet::settings::lines::Lines;
 use baton_protocol::fleet::settings::newcomers::{Lack, Parity, ParityReport};
 use baton_protocol::id::NodeId;
 use baton_protocol::level::Level;
 use baton_protocol::node::{Node, Operation};
+use futures::future::join_all;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::storage;
 use crate::driver::NodeHandle;
@@ -16,6 +20,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Time for the other servers to connect, and to pass the key of the lines on.
 const OTHERS_WITHIN: Duration = Duration::from_secs(20);
+
+/// Time limit for a connection to the service of a silent server.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Servers in service whose storage is compared.
 const OTHERS_MAX: usize = 3;
@@ -27,6 +34,8 @@ struct Comparison {
     lines: Option<Lines>,
     others: Vec<NodeId>,
     level: Level,
+    /// Addresses of the others' services, and the paths of `persist`, if the leader has found that none of them serves.
+    last_check: Option<(Vec<String>, String)>,
 }
 
 /// Keeps the log up to date, until the node ends.
@@ -74,6 +83,14 @@ impl Comparison {
                 },
                 others,
                 level: fleet.level(),
+                last_check: group.needs(node).then(|| {
+                    let persist = group
+                        .settings
+                        .definition
+                        .iter()
+                        .flat_map(|definition| &definition.layout.persist);
+                    (unreported_services(this, group), Vec::from_iter(persist.cloned()).join(", "))
+                }),
             })
         });
         due.collect()
@@ -94,6 +111,17 @@ impl Comparison {
         if self.others.is_empty() {
             return Some(Parity::Equal);
         }
+        if let Some((addresses, paths)) = &self.last_check {
+            // A service goes on without its daemon, and the leader cannot always see that.
+            let connect = |address| timeout(CONNECT_TIMEOUT, TcpStream::connect(address));
+            let attempts = join_all(Vec::from_iter(addresses.iter().cloned().map(connect))).await;
+            let is_served = attempts.iter().any(|attempt| matches!(attempt, Ok(Ok(_))));
+            return Some(if is_served {
+                Parity::Lacks(Lack::Files(paths.clone()))
+            } else {
+                Parity::Equal
+            });
+        }
         // The silence of the others ends no lack that is known. For files, the leader ends it once no other server serves.
         let waits = is_early
             || matches!(self.known.parity, Parity::Lacks(Lack::Storage(_) | Lack::Files(_)));
@@ -109,4 +137,24 @@ impl Comparison {
         };
         found.or((!waits).then_some(Parity::Equal))
     }
+}
+
+/// Returns the addresses of the services on the group's servers whose daemons this one is not connected to.
+fn unreported_services(this: &Node, group: &Group) -> Vec<String> {
+    let mut addresses = Vec::new();
+    for node in group.counted().filter(|node| this.connected().all(|connected| connected != *node))
+    {
+        let (Some(server), Some(member)) =
+            (this.fleet().members().get(&node), group.members.get(&node))
+        else {
+            continue;
+        };
+        for (host, _) in
+            server.addresses.iter().filter_map(|address| address.as_str().rsplit_once(':'))
+        {
+            let ports = member.ports.balanced().filter_map(|slot| member.ports.of(slot));
+            addresses.extend(ports.map(|port| format!("{host}:{port}")));
+        }
+    }
+    addresses
 }

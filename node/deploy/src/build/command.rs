@@ -85,6 +85,12 @@ impl<'a> Shell<'a> {
         build_caches::take_over_home(job.group).map_err(|error| {
             Failed::error(format!("{}: {error}", build_caches::home(job.group).display()))
         })?;
+        if build_caches::home(job.group).is_symlink() {
+            caller.console.warn(&format!(
+                "warning: {} is a link, which systemd may refuse with exit code 239. To put the caches on another disk, use a bind mount",
+                build_caches::home(job.group).display()
+            ));
+        }
         let shell = Self { caller, job, directory, user, runtimes, tools };
         shell.give(job.checkout).map(|()| shell)
     }

@@ -32,7 +32,7 @@ pub fn join_duplicates(found: &mut Vec<Finding>) {
 pub fn check(seen: &Observations) -> Vec<Finding> {
     let nodes = seen.health.nodes.iter();
     let problems = nodes.flat_map(|node| node.balancer.iter().map(|it| (node.node.as_str(), it)));
-    let findings = problems.filter(|(_, it)| !is_silent(seen, it));
+    let findings = problems.filter(|(_, it)| !is_consequence(seen, it));
     findings.map(|(node, problem)| judge(seen, node, problem)).chain(remarks(seen, false)).collect()
 }
 
@@ -105,9 +105,20 @@ pub fn reboots(seen: &Observations) -> Vec<Finding> {
         .collect()
 }
 
-/// Returns whether the fault only follows from a daemon that does not run.
-fn is_silent(seen: &Observations, problem: &BalancerProblem) -> bool {
-    matches!(&problem.fault, BalancerFault::AgentUnreachable { server, .. } if seen.is_away(server))
+/// Returns whether the fault only follows from another problem: a daemon that does not run, or a new server that is held back.
+fn is_consequence(seen: &Observations, problem: &BalancerProblem) -> bool {
+    match &problem.fault {
+        BalancerFault::AgentUnreachable { server, .. } => seen.is_away(server),
+        BalancerFault::MissingServer { server } => {
+            // A second slot is called SERVER:2.
+            let node = server.split(':').next().unwrap_or_default();
+            seen.status
+                .groups
+                .iter()
+                .any(|group| group.name == problem.group.as_str() && group.held.contains_key(node))
+        }
+        _ => false,
+    }
 }
 
 fn judge(

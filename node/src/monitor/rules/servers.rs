@@ -241,6 +241,7 @@ pub fn services(seen: &Observations) -> Vec<Finding> {
         if known.is_some_and(|view| {
             view.states.get(node) != Some(&ServiceState::Down)
                 || view.unavailable.contains_key(node)
+                || view.held.contains_key(node)
         }) {
             return None;
         }

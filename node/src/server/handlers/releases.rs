@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use axum::Json;
 use axum::extract::State;
-use baton_api::wall_clock::{VERSION_ATTEMPTS, VERSION_TAKEN};
+use baton_api::wall_clock::VERSION_ATTEMPTS;
 use baton_protocol::node::{Failure, Operation};
+use baton_protocol::released_text::VERSION_TAKEN;
 
 use super::{Body, Node, Reply};
 use crate::driver::{NodeHandle, Seed, SeedError};

@@ -21,7 +21,7 @@ pub enum Parity {
     Waived,
     /// The server must wait.
     Lacks(Lack),
-    /// The leader lets the server start without the group's files, because no other one serves.
+    /// The leader knows of no other server that serves. This one starts without the group's files, unless it can reach that service itself.
     Needed(#[serde(with = "Variant::<7>")] ()),
 }
 
@@ -75,6 +75,11 @@ impl Lack {
 }
 
 impl Group {
+    /// Returns whether the leader has found that only this new server could serve.
+    pub fn needs(&self, node: NodeId) -> bool {
+        self.settings.parity.get(&node) == Some(&Parity::Needed(()))
+    }
+
     /// Returns whether servers in service may share directories that a new one must have, too.
     pub fn may_share_storage(&self) -> bool {
         let layout = self.settings.definition.as_ref().map(|definition| &definition.layout);
@@ -97,7 +102,7 @@ impl Fleet {
             return None;
         }
         match group.settings.parity.get(&node) {
-            None => Some(Lack::Comparison),
+            None | Some(Parity::Needed(())) => Some(Lack::Comparison),
             // Without a server in service, waiting would only keep the site down.
             Some(Parity::Lacks(Lack::Files(_)))
                 if group.counted().next().is_none() || !group.may_share_storage() =>
@@ -105,7 +110,7 @@ impl Fleet {
                 None
             }
             Some(Parity::Lacks(lack)) => Some(lack.clone()),
-            Some(Parity::Equal | Parity::Waived | Parity::Needed(())) => None,
+            Some(Parity::Equal | Parity::Waived) => None,
         }
     }
 
@@ -118,7 +123,7 @@ impl Fleet {
         }
         let settings = &mut group.settings;
         let is_late = settings.lines.as_ref().map(|lines| lines.key) != *lines
-            || matches!(settings.parity.get(node), Some(Parity::Waived | Parity::Needed(())));
+            || settings.parity.get(node) == Some(&Parity::Waived);
         let awaits_files = matches!(settings.parity.get(node), Some(Parity::Lacks(Lack::Files(_))));
         let parity = match parity {
             Parity::Equal | Parity::Lacks(_) if is_late => return Ok(Vec::new()),

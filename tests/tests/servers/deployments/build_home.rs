@@ -41,7 +41,7 @@ fn files_and_mounts_of_an_admin_stay_in_the_home_of_builds() {
     deploy("key", &format!("{} deploy", with_key("robot")), 0);
     web.output(&format!(
         "install -d -o baton_build-web /srv/disk {HOME}/disk && install -o baton_build-web /dev/null /srv/disk/file \
-         && mount --bind /srv/disk {HOME}/disk && ln -s /srv/disk {HOME}/link"
+         && mount --bind /srv/disk {HOME}/disk && ln -s /srv/disk {HOME}/link && touch {HOME}/single && mount --bind /srv/disk/file {HOME}/single"
     ));
     web.output("touch /srv/fail");
     deploy("failed", "baton deploy --clean-build", 2);

@@ -216,6 +216,8 @@ fn second_server_starts_with_separate_files_or_when_the_first_is_lost() {
         assert!(say(web, &format!("baton server add web3 -g {group}"), 4).contains("notes.db"));
     }
     say(web, "baton server add web3 -g logs --separate-files", 0);
+    // The service goes on without its daemon, for longer than the leader waits.
+    lab["web2"].output("systemctl stop baton && sleep 30");
     lab["web3"].output("curl -sf localhost:8100 && ! curl -s localhost:8200");
     lab["web2"].cut_power();
     lab["web3"].wait_for("curl -sf localhost:8200");

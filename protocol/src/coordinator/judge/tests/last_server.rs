@@ -57,7 +57,8 @@ impl Lead {
 
     fn is_second_waiting(&self) -> bool {
         let fleet = &self.mesh.fleet;
-        fleet.lack(&fleet.groups()[&self.mesh.group], node(2)).is_some()
+        let group = &fleet.groups()[&self.mesh.group];
+        fleet.lack(group, node(2)).is_some() && !group.needs(node(2))
     }
 }
 
