@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use baton_protocol::agent::releases::StoreEvent;
 use baton_protocol::artifact::header::ChunkRef;
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::artifact::portion::{Portion, PortionEvent, QUOTA_BYTES, SignedPortion};
 use baton_protocol::codec;
 use baton_protocol::id::ReleaseId;
@@ -92,7 +93,7 @@ impl World {
 
     /// Signs a portion, and lets the network know its chunks.
     fn publish(&mut self, portion: &Portion) -> SignedPortion {
-        let signed = self.mesh.signer.sign_portion(portion);
+        let signed = baton_protocol::trust::portion::sign(&self.mesh.signer, portion);
         self.portions.insert(signed.id(), portion.chunks.clone().into());
         signed
     }

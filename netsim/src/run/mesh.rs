@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use baton_protocol::agent::releases::Contents;
+use baton_protocol::artifact::header::SignHeader as _;
 use baton_protocol::artifact::header::{ChunkRef, Header};
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::baton_toml::job::JobTitle;

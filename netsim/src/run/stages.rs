@@ -4,6 +4,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::baton_toml::task::{TaskTime, TaskTitle};
 use baton_protocol::fleet::command::Order;
 use baton_protocol::fleet::policy::Strategy;

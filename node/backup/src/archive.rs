@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::codec;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::id::{MeshId, MeshName, ReleaseId};

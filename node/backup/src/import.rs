@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use baton_protocol::agent::journal::{Journal, JournalStep};
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::codec;
 use baton_protocol::disk::Key;
 use baton_protocol::fleet::release::Release;

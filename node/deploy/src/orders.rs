@@ -1,6 +1,7 @@
 //! Orders about rollouts. On a server, its daemon signs them. Outside the mesh, the key signs what a server has drafted.
 
 use baton_protocol::artifact::header::Header;
+use baton_protocol::artifact::header::SignHeader as _;
 use baton_protocol::codec;
 use baton_protocol::fleet::command::{Command, Order};
 use baton_protocol::fleet::signed_command::{OutsideOrder, Statement};

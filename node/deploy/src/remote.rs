@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::artifact::origin::Origin;
 use baton_protocol::id::{GroupName, Version};
 use baton_protocol::swarm::Bitmap;

@@ -2,6 +2,7 @@
 //! because its server has not noticed the loss. The second one watches the same [job](crate::job), or takes its release. The log then decides whether
 //! the second order follows the rollout or tries it again: see [`baton_protocol::fleet::repetition`].
 
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::id::Version;
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::id::ReleaseId;
 
 /// Bytes of a bulk frame before the chunk: release, part, index.

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::id::NodeId;
 use baton_protocol::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
 use futures::io::{ReadHalf, WriteHalf};

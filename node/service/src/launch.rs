@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::baton_toml::container::ContainerSpec;
 use baton_protocol::baton_toml::service::{Probe, Readiness, ServiceSpec, fill};
 use baton_protocol::fleet::job::RunId;

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use baton_protocol::agent::releases::StoreEvent;
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::artifact::header::SignedHeader;
 use baton_protocol::artifact::portion::{Portion, PortionEvent};
 use baton_protocol::fleet::event::Refusal;

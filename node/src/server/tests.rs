@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use baton_protocol::agent::balancer::{AgentLink, BalancerStatus, Server};
+use baton_protocol::artifact::header::SignHeader as _;
 use baton_protocol::baton_toml::service::LEAST_FILE;
 use baton_protocol::fleet::command::Direction;
 use baton_protocol::fleet::group::Ports;

@@ -7,6 +7,7 @@ mod bulk_frame;
 #[path = "../../../node/service/src/check_request.rs"]
 mod check_request;
 
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::artifact::header::{Header, SignedHeader};
 use baton_protocol::artifact::manifest::Manifest;
 use baton_protocol::codec;

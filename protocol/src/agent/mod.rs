@@ -46,6 +46,7 @@ pub mod worker_orders;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::agent::remark::{REMARKS_MAX, Remark};
+use crate::artifact::header::ReadHeader as _;
 use crate::artifact::header::SignedHeader;
 use crate::assertion;
 use crate::codec;

@@ -17,6 +17,7 @@ use super::releases::{Contents, StoreCommand, StoreEvent};
 use super::report::Condition;
 use super::service::ServiceEvent;
 use super::{Agent, Input, Output};
+use crate::artifact::header::SignHeader as _;
 use crate::artifact::header::{ChunkRef, Header, SignedHeader};
 use crate::fleet::command::Command;
 use crate::fleet::group::Standing;

@@ -18,7 +18,8 @@ use crate::limits::{
     SCHEDULE_BYTES_MAX, TASKS_MAX, VARIABLE_NAME_BYTES_MAX, VARIABLES_MAX,
 };
 use crate::time::UnixTime;
-use crate::trust::credential::SignedCredential;
+use crate::trust::credential::{SignedCredential, Signer};
+use crate::trust::key::SignaturePurpose;
 
 /// Description of a release, available before any of its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,12 +218,45 @@ impl SignedHeader {
     pub fn id(&self) -> ReleaseId {
         ReleaseId(*blake3::hash(&self.bytes).as_bytes())
     }
+}
 
-    /// Decodes the header without checking the signatures: see [`crate::trust`].
+impl Signer {
+    /// Signs bytes for a purpose, and adds the credential by which any node can check that.
+    pub fn signature(&self, purpose: SignaturePurpose, bytes: &[u8]) -> ReleaseSignature {
+        let by_publisher = self.key().sign(purpose, bytes);
+        ReleaseSignature { credential: self.signed_credential().clone(), by_publisher }
+    }
+
+    /// Signs a header that is encoded already, so that the release keeps its id.
+    pub fn sign_frame(&self, bytes: Vec<u8>) -> SignedHeader {
+        let signatures = vec![self.signature(SignaturePurpose::Release, &bytes)];
+        SignedHeader { bytes, signatures }
+    }
+}
+
+/// Reading of a [`SignedHeader`], which the mesh carries as bytes.
+pub trait ReadHeader {
+    /// Decodes the header without checking the signatures: see [`crate::trust::release`].
     ///
     /// # Errors
     /// The bytes are not a header.
-    pub fn header(&self) -> Result<Header, DecodeError> {
+    fn header(&self) -> Result<Header, DecodeError>;
+}
+
+impl ReadHeader for SignedHeader {
+    fn header(&self) -> Result<Header, DecodeError> {
         or_first::<FirstHeader, _>(codec::decode_raised(&self.bytes), &self.bytes)
+    }
+}
+
+/// Signing of a [`Header`].
+pub trait SignHeader {
+    /// Returns the signed form of `header`.
+    fn sign(&self, header: &Header) -> SignedHeader;
+}
+
+impl SignHeader for Signer {
+    fn sign(&self, header: &Header) -> SignedHeader {
+        self.sign_frame(codec::encode(header))
     }
 }

@@ -11,7 +11,6 @@ use super::question::HttpQuestion;
 use super::site::SiteRules;
 use super::task::{TaskSpec, TaskTitle};
 pub use super::template::TemplateError;
-use crate::agent::visit::Site;
 use crate::artifact::path::SafePath;
 use crate::baton_toml::intended::Intended;
 pub use crate::baton_toml::reader::{
@@ -154,15 +153,14 @@ impl Readiness {
         }
     }
 
-    /// Returns the pages of a visit; `None` if there is no visit. With a `site`, a balancer reaches the service by HTTP.
-    pub fn visited(&self, site: Option<&Site>) -> Option<Vec<String>> {
+    /// Returns the pages of a visit; `None` if there is no visit. `has_site` says that a balancer reaches the service by HTTP.
+    pub fn visited(&self, front: &str, has_site: bool) -> Option<Vec<String>> {
         let is_on = match (&self.pages, &self.probe) {
             (Some(pages), _) => !pages.is_empty(),
             (None, Probe::Http(_)) => true,
             (None, Probe::Grpc(_)) => false,
-            (None, Probe::Tcp(_) | Probe::Command(_) | Probe::Nothing(())) => site.is_some(),
+            (None, Probe::Tcp(_) | Probe::Command(_) | Probe::Nothing(())) => has_site,
         };
-        let front = Site::front_page_of(site);
         // A site whose probe asks for its login may have no other page that shows its styles.
         let login = || Vec::from_iter(self.probe.path().filter(|path| path.contains("login")));
         let further = self.pages.clone().unwrap_or_else(login).into_iter().filter(|it| it != front);

@@ -19,6 +19,7 @@ use super::policy::PolicyChange;
 use super::rollout::RolloutPhase;
 use super::signed_command::{Author, LogCommand, SignedCommand};
 use super::{Applied, Fleet};
+use crate::artifact::header::SignHeader as _;
 use crate::artifact::header::{ChunkRef, Header};
 use crate::baton_toml::task::TaskTitle;
 use crate::codec;

@@ -13,17 +13,25 @@ use crate::limits::RELEASES_PER_SERVICE;
 /// Headers that a node keeps. A list of their ids fits into one message.
 pub(super) const HEADERS_MAX: usize = 1024;
 
+/// Function that reads the service and the sequence number of a header, which is all that gossip needs to know of a release.
+pub type PositionOf = fn(&SignedHeader) -> Option<(ServiceName, Sequence)>;
+
 #[derive(Debug)]
 pub(super) struct HeaderStore {
+    position_of: PositionOf,
     headers: BTreeMap<ReleaseId, SignedHeader>,
     services: BTreeMap<ServiceName, BTreeSet<(Sequence, ReleaseId)>>,
     digest: [u8; 32],
 }
 
 impl HeaderStore {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(position_of: PositionOf) -> Self {
         let digest = digest(core::iter::empty());
-        Self { headers: BTreeMap::new(), services: BTreeMap::new(), digest }
+        Self { position_of, headers: BTreeMap::new(), services: BTreeMap::new(), digest }
+    }
+
+    pub(super) fn can_read(&self, header: &SignedHeader) -> bool {
+        (self.position_of)(header).is_some()
     }
 
     pub(super) fn headers(&self) -> &BTreeMap<ReleaseId, SignedHeader> {
@@ -39,13 +47,13 @@ impl HeaderStore {
     /// cannot be read is dropped at once.
     pub(super) fn put(&mut self, header: SignedHeader) -> Vec<ReleaseId> {
         let id = header.id();
-        let Ok(content) = header.header() else { return vec![id] };
+        let Some((service, sequence)) = (self.position_of)(&header) else { return vec![id] };
         self.headers.insert(id, header);
-        let releases = self.services.entry(content.service.clone()).or_default();
-        releases.insert((content.sequence, id));
+        let releases = self.services.entry(service.clone()).or_default();
+        releases.insert((sequence, id));
         let mut gone = Vec::new();
         if releases.len() > RELEASES_PER_SERVICE {
-            gone.extend(self.drop_oldest(&content.service));
+            gone.extend(self.drop_oldest(&service));
         }
         if self.headers.len() > HEADERS_MAX {
             let largest = self.services.iter().max_by_key(|(_, releases)| releases.len());

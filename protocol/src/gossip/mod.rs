@@ -29,6 +29,7 @@ use crate::rng::Rng;
 use crate::time::{Instant, earliest};
 
 use header_requests::{ASKED_MAX, HeaderRequest, HeaderRequests};
+pub use header_store::PositionOf;
 use header_store::{HEADERS_MAX, HeaderStore};
 use ignored_releases::IgnoredReleases;
 use neighbor::GossipNeighbor;
@@ -71,10 +72,10 @@ pub struct Gossip {
 
 impl Gossip {
     /// Creates a gossip without headers. `seed` determines its jitter.
-    pub fn new(seed: u64) -> Self {
+    pub fn new(seed: u64, position_of: PositionOf) -> Self {
         Self {
             neighbors: BTreeMap::new(),
-            header_store: HeaderStore::new(),
+            header_store: HeaderStore::new(position_of),
             ignored: IgnoredReleases::default(),
             judged: BTreeMap::new(),
             requests: HeaderRequests::default(),
@@ -231,7 +232,7 @@ impl Gossip {
         if !pushed {
             return self.misbehaved(from, "pushes too many headers");
         }
-        if header.header().is_err() {
+        if !self.header_store.can_read(&header) {
             self.ignored.refuse(now, id);
             return self.misbehaved(from, "sends a header that cannot be read");
         }

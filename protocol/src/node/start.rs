@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::artifact::header::ReadHeader as _;
 use crate::consensus::{self, TakeoverStart, Voter, VoterRole};
 use crate::disk::{Key, Value};
 use crate::fleet::Fleet;
@@ -259,7 +260,9 @@ impl Node {
             sessions: Sessions::default(),
             levels: Levels::default(),
             membership,
-            gossip: Gossip::new(rng.next_u64()),
+            gossip: Gossip::new(rng.next_u64(), |signed| {
+                signed.header().ok().map(|header| (header.service, header.sequence))
+            }),
             swarm,
             replica: Replica::new(stored.state, config.log_tail),
             relay: Relay::default(),

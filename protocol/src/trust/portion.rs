@@ -1,6 +1,5 @@
 //! Trust in [portions](crate::artifact::portion), by the same chain as in releases.
 
-use crate::artifact::header::ReleaseSignature;
 use crate::artifact::portion::{CHUNKS_MAX, Portion, SignedPortion};
 use crate::codec;
 use crate::id::MeshId;
@@ -32,14 +31,10 @@ pub fn verify(
     (is_sound && !publisher.expired_at(now)).then_some(portion)
 }
 
-impl Signer {
-    /// Returns the signed form of a portion.
-    pub fn sign_portion(&self, portion: &Portion) -> SignedPortion {
-        let bytes = codec::encode(portion);
-        let by_publisher = self.key().sign(SignaturePurpose::Portion, &bytes);
-        let credential = self.signed_credential().clone();
-        SignedPortion { bytes, signature: ReleaseSignature { credential, by_publisher } }
-    }
+/// Returns the signed form of a portion.
+pub fn sign(signer: &Signer, portion: &Portion) -> SignedPortion {
+    let bytes = codec::encode(portion);
+    SignedPortion { signature: signer.signature(SignaturePurpose::Portion, &bytes), bytes }
 }
 
 #[cfg(test)]
@@ -63,16 +58,16 @@ mod tests {
             (NodeId([1; 32]), "web".parse().unwrap(), vec![ChunkRef::of(b"a")]);
         let portion = Portion { seed, service, base: None, file: 1, offset: 0, chunks };
         let good = signer(&root, Rights::all(), None);
-        let signed = good.sign_portion(&portion);
+        let signed = sign(&good, &portion);
         assert_eq!(read(&signed).as_ref(), Some(&portion));
 
         let as_release = good.sign_frame(signed.bytes.clone()).signatures.remove(0);
         for refused in [
-            signer(&other, Rights::all(), None).sign_portion(&portion),
-            signer(&root, Rights::orders(Scope::All), None).sign_portion(&portion),
-            signer(&root, Rights::all(), Some(UnixTime(50))).sign_portion(&portion),
-            good.sign_portion(&Portion { offset: u64::MAX, ..portion.clone() }),
-            good.sign_portion(&Portion { chunks: Vec::new(), ..portion.clone() }),
+            sign(&signer(&other, Rights::all(), None), &portion),
+            sign(&signer(&root, Rights::orders(Scope::All), None), &portion),
+            sign(&signer(&root, Rights::all(), Some(UnixTime(50))), &portion),
+            sign(&good, &Portion { offset: u64::MAX, ..portion.clone() }),
+            sign(&good, &Portion { chunks: Vec::new(), ..portion.clone() }),
             SignedPortion { signature: as_release, ..signed },
         ] {
             assert_eq!(read(&refused), None);

@@ -4,13 +4,14 @@
 //! node checks the whole chain against the id of its mesh before it fetches or starts a release. So neither the
 //! replicated state nor a server that lies about it can make a node run anything else.
 
+use crate::artifact::header::ReadHeader as _;
 use crate::artifact::header::{Header, ReleaseSignature, SignedHeader};
-use crate::codec::{self, DecodeError};
+use crate::codec::DecodeError;
 use crate::id::{KeyName, MeshId, ServiceName};
 use crate::limits::COMMAND_BYTES_MAX;
 use crate::mutant::{self, Mutant};
 use crate::time::UnixTime;
-use crate::trust::credential::{Credential, KnownCredentials, Scope, Signer};
+use crate::trust::credential::{Credential, KnownCredentials, Scope};
 use crate::trust::key::{self, SignaturePurpose};
 
 /// Maximum number of signatures of one release. A peer chooses how many it sends, and each costs two verifications.
@@ -151,28 +152,16 @@ fn signer(bytes: &[u8], signature: &ReleaseSignature, mesh: MeshId) -> Option<Cr
     Some(credential)
 }
 
-impl Signer {
-    /// Returns the signed form of `header`.
-    pub fn sign(&self, header: &Header) -> SignedHeader {
-        self.sign_frame(codec::encode(header))
-    }
-
-    /// Signs a header that is encoded already, so that the release keeps its id.
-    pub fn sign_frame(&self, bytes: Vec<u8>) -> SignedHeader {
-        let by_publisher = self.key().sign(SignaturePurpose::Release, &bytes);
-        let credential = self.signed_credential().clone();
-        SignedHeader { bytes, signatures: vec![ReleaseSignature { credential, by_publisher }] }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::artifact::header::SignHeader as _;
     use crate::artifact::header::{ChunkRef, Signature};
+    use crate::codec;
     use crate::id::{ChunkHash, Sequence};
-    use crate::trust::credential::{Rights, SignedCredential};
+    use crate::trust::credential::{Rights, SignedCredential, Signer};
     use crate::trust::key::SecretKey;
 
     fn header(service: &str) -> Header {

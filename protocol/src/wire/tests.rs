@@ -206,3 +206,21 @@ fn what_nodes_say_keeps_its_form() {
         all.iter().map(|(name, message)| (*name, codec::encode(message))).collect();
     crate::golden::holds("wire.txt", include_str!("../../golden/wire.txt"), &encoded);
 }
+
+/// The tests of `consensus` and `fleet` write these frames without knowing [`Message`].
+#[test]
+fn frames_of_voters_and_visits_are_messages() {
+    let decoded = |line: &str| {
+        let digits = line.split_once(' ').unwrap().1;
+        codec::decode::<Message>(&data_encoding::HEXLOWER.decode(digits.as_bytes()).unwrap())
+            .unwrap()
+    };
+    for line in
+        include_str!("../../golden/voters.txt").lines().filter(|line| !line.starts_with("disk-"))
+    {
+        assert!(matches!(decoded(line), Message::Voter(_)), "{line}");
+    }
+    let word =
+        include_str!("../../golden/fifth.txt").lines().find(|line| line.starts_with("word "));
+    assert!(matches!(decoded(word.unwrap()), Message::Visit(..)));
+}

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_net::{Net, NetConfig, NetEvent, OPEN_WITHIN};
+use baton_protocol::artifact::header::ReadHeader as _;
+use baton_protocol::artifact::header::SignHeader as _;
 use baton_protocol::artifact::header::{ChunkRef, Header, SignedHeader};
 use baton_protocol::codec;
 use baton_protocol::consensus::{CommittedEntry, VoterSet};

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use baton_protocol::artifact::header::SignHeader as _;
 use baton_protocol::artifact::header::{ChunkRef, Header};
 use baton_protocol::codec;
 use baton_protocol::consensus::{CommittedEntry, VoterSet};

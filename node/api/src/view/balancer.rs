@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use baton_protocol::agent::balancer::BalancerStatus;
 use baton_protocol::agent::listing::{List, host_of};
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::fleet::group::Ports;
 use baton_protocol::fleet::roster::Member;
 use baton_protocol::id::GroupName;

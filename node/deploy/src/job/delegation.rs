@@ -12,6 +12,7 @@ use baton_api::request::Accepted;
 use baton_api::view::{ReleaseTraits, bytes};
 use baton_host::clock;
 use baton_protocol::artifact::build::number_of;
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::artifact::header::{ChunkRef, SignedHeader};
 use baton_protocol::codec;
 use baton_protocol::fleet::build_call::BuildCall;

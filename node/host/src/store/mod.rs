@@ -41,6 +41,7 @@ mod verify;
 mod writeback;
 
 use baton_files::access::Access;
+use baton_protocol::artifact::header::ReadHeader as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

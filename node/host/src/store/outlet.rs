@@ -70,7 +70,7 @@ impl<'a> Portioner<'a> {
             if self.sent_bytes.fetch_add(portion.cost(), Ordering::Relaxed) > QUOTA_BYTES {
                 return;
             }
-            let signed = self.outlet.signer.sign_portion(&portion);
+            let signed = baton_protocol::trust::portion::sign(self.outlet.signer, &portion);
             match self.store.serve_portion(signed.id(), &portion, path) {
                 Ok(true) => (self.outlet.send)(signed, portion),
                 Ok(false) => {}

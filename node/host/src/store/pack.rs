@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use baton_protocol::artifact::build::BuildRecord;
 use baton_protocol::artifact::chunker::Params;
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::artifact::header::{Header, ReleaseSignature, SignedHeader};
 use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
 use baton_protocol::artifact::origin::Origin;

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::artifact::header::{ChunkRef, Header, SignedHeader};
 use baton_protocol::artifact::manifest::Manifest;
 use baton_protocol::codec;

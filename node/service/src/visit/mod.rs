@@ -9,6 +9,7 @@ mod tests;
 use std::time::Duration;
 
 use baton_protocol::agent::visit::{Answer, Kind, Site, Stop};
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::baton_toml::question::HttpQuestion;
 use baton_protocol::limits::PAGE_BYTES_MAX;
 use baton_protocol::text;

@@ -107,7 +107,7 @@ impl SelfCheck {
         });
         let unvisited = fleet.groups().iter().filter(|(_, group)| {
             let spec = group.stable.and_then(|release| node.agent().library().service(release));
-            spec.is_some_and(|spec| spec.ready.visited(Some(&Default::default())).is_none())
+            spec.is_some_and(|spec| spec.ready.visited("/", true).is_none())
         });
         let names = |group: &Group| {
             let members = group

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::baton_toml::task::TaskTitle;
 use baton_protocol::id::{GroupName, ServiceName};
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use axum::Json;
 use axum::extract::State;
 use baton_api::wall_clock::VERSION_ATTEMPTS;
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::node::{Failure, Operation};
 use baton_protocol::released_text::VERSION_TAKEN;
 

@@ -6,6 +6,7 @@ use axum::body::Body as HttpBody;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use baton_protocol::artifact::header::Header;
+use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::fleet::Fleet;
 use baton_protocol::fleet::signed_command::OutsideOrder;
 use baton_protocol::id::{GroupName, KeyId, ServiceName};

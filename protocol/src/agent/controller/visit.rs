@@ -178,7 +178,10 @@ impl ServiceController {
         let held = self.assignment.held.as_ref().map(|it| it.release);
         let spec = library.service(held.or(self.assignment.target)?)?;
         let is_on = self.assignment.visit != VisitRule::Off;
-        spec.ready.visited(self.assignment.site.as_ref()).filter(|_| is_on)
+        let site = self.assignment.site.as_ref();
+        spec.ready
+            .visited(crate::agent::visit::Site::front_page_of(site), site.is_some())
+            .filter(|_| is_on)
     }
 
     fn instance_in(&mut self, slot: Slot) -> &mut Instance {

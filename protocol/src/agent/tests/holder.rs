@@ -13,6 +13,7 @@ use crate::agent::releases::{Contents, StoreCommand, StoreEvent};
 use crate::agent::report::Condition;
 use crate::agent::service::{Connections, ServiceEvent};
 use crate::agent::{Agent, Input, Output};
+use crate::artifact::header::SignHeader as _;
 use crate::artifact::header::{ChunkRef, Header, SignedHeader};
 use crate::baton_toml::service::ServiceSpec;
 use crate::codec;

@@ -1,6 +1,7 @@
 use core::time::Duration;
 
 use super::*;
+use crate::artifact::header::ReadHeader as _;
 use crate::artifact::header::SignedHeader;
 use crate::baton_toml::service::{Drain, Probe, Readiness, Run};
 use crate::id::Sequence;

@@ -7,7 +7,9 @@ use crate::consensus::stored::{Identity, write_entry, write_hard_state, write_sn
 use crate::consensus::voter_set::{VoterChange, VoterSet};
 use crate::id::{ChunkHash, LogIndex, NodeId, Term, VoterId};
 use crate::trust::key::SecretKey;
-use crate::wire::Message;
+
+/// Number of the variant in which a node sends the messages of its voter.
+const VOTER: u32 = 5;
 
 fn node() -> NodeId {
     NodeId(SecretKey::from_seed([1; 32]).public())
@@ -53,8 +55,7 @@ fn what_voters_say_and_keep_keeps_its_form() {
     let mut values = Vec::new();
     for (name, body) in bodies {
         let (from, to) = (VoterId(1), VoterId(9));
-        let message =
-            Message::Voter(VoterMessage { from, to, session: 4, number: 5, term: 3, body });
+        let message = (VOTER, VoterMessage { from, to, session: 4, number: 5, term: 3, body });
         let bytes = codec::encode(&message);
         assert_eq!(codec::decode(&bytes), Ok(message), "{name}");
         values.push((name, bytes));

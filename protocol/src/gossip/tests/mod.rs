@@ -12,7 +12,6 @@ use crate::id::{LogIndex, ReleaseId, Term};
 use crate::limits::{CONTROL_FRAME_BYTES_MAX, MANIFEST_PIECES_MAX, RELEASES_PER_SERVICE};
 use crate::machine::Machine as _;
 use crate::time::Instant;
-use crate::wire::Message;
 
 use net::{Net, SECOND, node_id, release};
 
@@ -255,7 +254,7 @@ fn of_too_many_releases_all_nodes_keep_the_newest() {
 
 #[test]
 fn a_mesh_of_many_services_keeps_the_newest_of_each() {
-    let mut gossip = Gossip::new(1);
+    let mut gossip = Gossip::new(1, net::position_of);
     for sequence in 0..60 {
         for service in 0..20 {
             let header = release(&format!("s{service}"), sequence, 1);
@@ -283,7 +282,7 @@ struct Victim {
 
 impl Victim {
     fn new() -> Self {
-        let mut gossip = Gossip::new(1);
+        let mut gossip = Gossip::new(1, net::position_of);
         gossip.handle(Instant::ZERO, Input::Up { node: node_id(1) });
         let (sent, scoldings) = (Vec::new(), Vec::new());
         Self { gossip, now: Instant::ZERO, received: 0, sent, scoldings }
@@ -376,7 +375,8 @@ fn the_largest_headers_travel_in_frames_that_are_read() {
         victim.gossip.handle(Instant::ZERO, Input::Publish(header.clone()));
     }
     victim.hears(GossipMessage::Pull(headers.iter().map(SignedHeader::id).collect()));
-    let frames = victim.sent.iter().map(|it| codec::encode(&Message::Gossip(it.clone())).len());
+    // A node puts one byte before each message.
+    let frames = victim.sent.iter().map(|message| codec::encode(message).len() + 1);
     assert!(frames.max().unwrap() <= CONTROL_FRAME_BYTES_MAX);
     let sent = victim.sent.iter().map(|message| match message {
         GossipMessage::Headers(headers) => headers.len(),
@@ -388,7 +388,7 @@ fn the_largest_headers_travel_in_frames_that_are_read() {
 
 #[test]
 fn a_stranger_is_not_listened_to() {
-    let mut gossip = Gossip::new(1);
+    let mut gossip = Gossip::new(1, net::position_of);
     let message = GossipMessage::Headers(vec![release("web", 1, 1)]);
     gossip.handle(Instant::ZERO, Input::Message { from: node_id(9), message });
     assert_eq!(gossip.poll_output(), None);

@@ -3,10 +3,10 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::artifact::header::{ChunkRef, Header, ReleaseSignature, Signature, SignedHeader};
+use crate::artifact::header::{ChunkRef, ReleaseSignature, Signature, SignedHeader};
 use crate::codec;
 use crate::gossip::{Gossip, GossipMessage, Head, Input, Output};
-use crate::id::{ChunkHash, NodeId, ReleaseId, Sequence};
+use crate::id::{ChunkHash, NodeId, ReleaseId, Sequence, ServiceName};
 use crate::machine::Machine as _;
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -20,28 +20,17 @@ pub(super) fn node_id(at: usize) -> NodeId {
     NodeId(id)
 }
 
+/// Stand-in for the header of a release.
+type Header = (ServiceName, Sequence, Vec<ChunkRef>);
+
+pub(super) fn position_of(signed: &SignedHeader) -> Option<(ServiceName, Sequence)> {
+    codec::decode::<Header>(&signed.bytes).ok().map(|(service, sequence, _)| (service, sequence))
+}
+
 /// Creates release number `sequence` of `service`, with `pieces` pieces of a manifest.
 pub(super) fn release(service: &str, sequence: u64, pieces: usize) -> SignedHeader {
     let piece = ChunkRef { hash: ChunkHash([7; 32]), len: 65_536 };
-    let header = Header {
-        service: service.parse().unwrap(),
-        version: format!("v{sequence}").parse().unwrap(),
-        sequence: Sequence(sequence),
-        expires: None,
-        manifest: vec![piece; pieces],
-        size_bytes: 1,
-        files: 1,
-        ready_path: None,
-        is_grpc: false,
-        has_once: false,
-        closed: Vec::new(),
-        intended: Default::default(),
-        build: None,
-        jobs: Vec::new(),
-        has_assets: false,
-        tasks: Vec::new(),
-        origin: None,
-    };
+    let header: Header = (service.parse().unwrap(), Sequence(sequence), vec![piece; pieces]);
     let [by_root, by_publisher] = [0, 1].map(|byte| Signature(vec![byte; 64]));
     let credential = SignedCredential { bytes: vec![2; 70], by_root };
     let signatures = vec![ReleaseSignature { credential, by_publisher }];
@@ -73,7 +62,8 @@ pub(super) struct Net {
 impl Net {
     pub(super) fn new(count: usize, seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        let mut host = || Host { gossip: Some(Gossip::new(rng.next_u64())), ..Host::default() };
+        let mut host =
+            || Host { gossip: Some(Gossip::new(rng.next_u64(), position_of)), ..Host::default() };
         let hosts = (0..count).map(|_| host()).collect();
         Self {
             now: Instant::ZERO,

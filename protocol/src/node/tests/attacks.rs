@@ -8,6 +8,7 @@ use super::{TODAY, config};
 use crate::agent::controller::ServiceAction;
 use crate::agent::releases::{Contents, StoreCommand, StoreEvent};
 use crate::agent::service::ServiceEvent;
+use crate::artifact::header::SignHeader as _;
 use crate::artifact::header::{ChunkRef, Header, SignedHeader};
 use crate::codec;
 use crate::consensus::{CommittedEntry, VoterSet};

@@ -5,6 +5,7 @@ use super::attacks::{
     ATTACKER, FOUNDER, Host, MEMBER, Mesh, ROOT, TOMORROW, certificate, config_of, key, node,
     operator, release,
 };
+use crate::artifact::header::ReadHeader as _;
 use crate::codec;
 use crate::consensus::CommittedEntry;
 use crate::fleet::maintenance::MaintenanceKind;

@@ -22,7 +22,10 @@ use crate::id::NodeId;
 use crate::id::{ChunkHash, Nonce};
 use crate::level::Level;
 use crate::time::UnixTime;
-use crate::wire::Message;
+
+/// Message about a visit, as a node sends it: the number of its variant, and its fields.
+#[derive(serde::Serialize)]
+struct VisitMessage(u32, GroupName, #[serde(with = "codec::Variant::<5>")] VisitWord);
 
 const RISE: Command = Command::RaiseLevel(Rise { level: Level::FIFTH, person: None });
 
@@ -221,7 +224,7 @@ fn the_forms_of_the_fifth_level_are_pinned() {
         ("server", codec::encode(&server)),
         ("findings", codec::encode(&findings)),
         ("ready", codec::encode(&ready)),
-        ("word", codec::encode(&Message::Visit(group, VisitWord::Unreached("lb1".into())))),
+        ("word", codec::encode(&VisitMessage(22, group, VisitWord::Unreached("lb1".into())))),
         ("journal", codec::encode(&Journal { old_front_page: Some(200), ..Journal::default() })),
     ];
     assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::FIFTH));
