@@ -25,7 +25,7 @@ pub use run::seed::{Failure, Options, Summary, run};
 pub use run::story::{Story, StoryError};
 pub use scale::measurement::{Large, Measures, Watcher, scale, watch};
 
-use baton_protocol::mutant::Mutant;
+use baton_base::mutant::Mutant;
 
 /// Returns the options for a scenario of `netsim/scenarios/`, which becomes part of the program.
 macro_rules! scenario {

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 
 use anyhow::{Context as _, bail};
+use baton_base::mutant::Mutant;
 use baton_netsim::{
     Failure, Item, Large, MUTANTS, Options, Story, Summary, Tally, options_for, run, scale, shrink,
 };
-use baton_protocol::mutant::Mutant;
 use clap::{Parser, Subcommand, ValueEnum};
 
 /// Allocator for millions of small allocations on several threads, as thousands of nodes make them.

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use baton_protocol::codec;
-use baton_protocol::disk::{Batch, Key, Token, Value, Write};
+use baton_base::codec;
+use baton_base::disk::{Batch, Key, Token, Value, Write};
 use redb::backends::InMemoryBackend;
 use redb::{
     Database, ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition,

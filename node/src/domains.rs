@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use baton_protocol::domain::Domain;
-use baton_protocol::fleet::balancers::{CertificateReport, CertificateState, Urgency};
-use baton_protocol::fleet::settings::definition::Domains;
-use baton_protocol::id::{GroupName, LogIndex, NodeId};
-use baton_protocol::membership::Address;
+use baton_base::id::{GroupName, LogIndex, NodeId};
+use baton_mesh::membership::Address;
 use baton_protocol::node::{Node, Operation};
+use baton_rollout::domain::Domain;
+use baton_rollout::fleet::balancers::{CertificateReport, CertificateState, Urgency};
+use baton_rollout::fleet::settings::definition::Domains;
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;

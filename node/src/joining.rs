@@ -3,9 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::{MeshName, NodeId};
-use baton_protocol::trust::certificate::MemberRole;
-use baton_protocol::trust::token::{JoinToken, TokenError};
+use baton_base::id::{MeshName, NodeId};
+use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::token::{JoinToken, TokenError};
 
 use crate::disk::STATE_FILE;
 use baton_host::keys::{self, KeyError, KeyFile, MeshFile};
@@ -86,11 +86,11 @@ fn remove_state(data_dir: &Path) -> Result<(), JoinError> {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::id::LogIndex;
-    use baton_protocol::time::UnixTime;
-    use baton_protocol::trust::certificate::ServerRights;
-    use baton_protocol::trust::key::SecretKey;
-    use baton_protocol::trust::token::{Contacts, KnownVoters, Terms};
+    use baton_base::id::LogIndex;
+    use baton_base::time::UnixTime;
+    use baton_mesh::trust::certificate::ServerRights;
+    use baton_mesh::trust::key::SecretKey;
+    use baton_mesh::trust::token::{Contacts, KnownVoters, Terms};
     use tempfile::tempdir;
 
     use super::*;

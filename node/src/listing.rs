@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::agent::listing::{Applicant, Batch, List, Obstacle, allowed_ports, next_list};
-use baton_protocol::agent::reach::Claim;
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::id::{GroupName, NodeId, NodeName};
-use baton_protocol::membership::Address;
-use baton_protocol::time::Instant;
+use baton_base::id::{GroupName, NodeId, NodeName};
+use baton_base::time::Instant;
+use baton_mesh::membership::Address;
+use baton_rollout::agent::listing::{Applicant, Batch, List, Obstacle, allowed_ports, next_list};
+use baton_rollout::agent::reach::Claim;
+use baton_rollout::fleet::group::Ports;
 use futures::StreamExt as _;
 
 use crate::driver::NodeHandle;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_balancer::domains::Grant;
+use baton_base::id::GroupName;
 use baton_host::config::Config;
 use baton_host::site::Edition;
-use baton_protocol::id::GroupName;
 use baton_protocol::node::Input;
 
 use crate::driver::NodeHandle;

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use baton_balancer::domains::challenge::own_address;
 use baton_balancer::entrance::Entrance;
-use baton_protocol::agent::visit::NEW_ANSWERS_WITHIN;
-use baton_protocol::baton_toml::question::HttpQuestion;
+use baton_rollout::agent::visit::NEW_ANSWERS_WITHIN;
 use baton_service::visit::Visitor;
+use baton_spec::question::HttpQuestion;
 
 /// Returns the address of a site's front page, and a visitor that comes in there.
 pub(crate) fn visitor(Entrance { address, site, path, .. }: &Entrance) -> (String, Visitor) {

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::codec;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::id::MeshId;
+use baton_base::codec;
+use baton_base::id::MeshId;
+use baton_rollout::fleet::Fleet;
 
 use crate::disk::DiskError;
 use baton_files::error::StoreError;

@@ -13,19 +13,19 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::assertion;
-use crate::codec;
-use crate::consensus::CommittedEntry;
-use crate::fleet::event::Event;
-use crate::fleet::{Applied, Fleet};
-use crate::id::{ChunkHash, LogIndex, NodeId};
-use crate::level::Level;
-use crate::limits::{ENTRIES_PER_FRAME, LOG_TAIL_BYTES};
-use crate::machine::Machine;
-use crate::membership::Roster;
-use crate::mutant::{self, Mutant};
 use crate::state::{ReplicatedState, Transition};
-use crate::time::{Instant, earliest};
+use baton_base::assertion;
+use baton_base::codec;
+use baton_base::id::{ChunkHash, LogIndex, NodeId};
+use baton_base::level::Level;
+use baton_base::limits::{ENTRIES_PER_FRAME, LOG_TAIL_BYTES};
+use baton_base::machine::Machine;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::{Instant, earliest};
+use baton_mesh::consensus::CommittedEntry;
+use baton_mesh::membership::Roster;
+use baton_rollout::fleet::event::Event;
+use baton_rollout::fleet::{Applied, Fleet};
 
 use push::Push;
 use snapshot_transfer::{Download, Offer};

@@ -6,12 +6,12 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::codec;
-use crate::consensus::CommittedEntry;
-use crate::fleet::event::Event;
-use crate::fleet::{Applied, Fleet};
-use crate::id::ChunkHash;
-use crate::membership::{Roster, RosterEntry};
+use baton_base::codec;
+use baton_base::id::ChunkHash;
+use baton_mesh::consensus::CommittedEntry;
+use baton_mesh::membership::{Roster, RosterEntry};
+use baton_rollout::fleet::event::Event;
+use baton_rollout::fleet::{Applied, Fleet};
 
 /// Replicated state at one log index.
 #[derive(Debug, Default)]

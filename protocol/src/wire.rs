@@ -1,28 +1,28 @@
 //! Messages between two nodes on a control connection.
 //!
-//! Each message is one frame of [`crate::codec`]. Until a peer has proved its membership, only
+//! Each message is one frame of [`baton_base::codec`]. Until a peer has proved its membership, only
 //! [`Message::Proof`] is processed. If the proof is valid but the roster does not contain the peer yet,
 //! [`Message::Apply`] is processed as well.
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::balancer::TrafficUpdate;
-use crate::agent::report::Report;
-use crate::agent::visit::VisitWord;
-use crate::artifact::portion::SignedPortion;
-use crate::codec::Variant;
-use crate::consensus::VoterMessage;
-use crate::fleet::command::Candidate;
-use crate::fleet::signed_command::SignedCommand;
-use crate::gossip::GossipMessage;
-use crate::id::{GroupName, LogIndex, NodeId, PermitId, Round, VoterId};
-use crate::membership::Address;
 use crate::node::SignedBatch;
 use crate::replica::LogMessage;
-use crate::swarm::SwarmMessage;
-use crate::time::UnixTime;
-use crate::trust::certificate::Certificate;
-use crate::trust::takeover::SignedTakeover;
+use baton_base::codec::Variant;
+use baton_base::id::{GroupName, LogIndex, NodeId, PermitId, Round, VoterId};
+use baton_base::time::UnixTime;
+use baton_mesh::consensus::VoterMessage;
+use baton_mesh::gossip::GossipMessage;
+use baton_mesh::membership::Address;
+use baton_mesh::swarm::SwarmMessage;
+use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::takeover::SignedTakeover;
+use baton_release::portion::SignedPortion;
+use baton_rollout::agent::balancer::TrafficUpdate;
+use baton_rollout::agent::report::Report;
+use baton_rollout::agent::visit::VisitWord;
+use baton_rollout::fleet::command::Candidate;
+use baton_rollout::fleet::signed_command::SignedCommand;
 
 /// Control message. New variants are added at the end, each marked with its level.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -33,11 +33,11 @@ pub enum Message {
     Apply(Candidate),
     /// Answer to `Apply`: accepted, or the reason why not.
     Verdict(Result<(), String>),
-    /// See [`crate::gossip`].
+    /// See [`baton_mesh::gossip`].
     Gossip(GossipMessage),
-    /// See [`crate::swarm`].
+    /// See [`baton_mesh::swarm`].
     Swarm(SwarmMessage),
-    /// See [`crate::consensus`].
+    /// See [`baton_mesh::consensus`].
     Voter(VoterMessage),
     /// See [`crate::replica`].
     Log(LogMessage),

@@ -9,7 +9,7 @@ use baton_files::access::Access;
 use baton_files::file::{self, Replacement};
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::{self, Config, edit};
-use baton_protocol::baton_toml::service;
+use baton_spec::service;
 use serde_json::json;
 
 use crate::options::shared::Shared;

@@ -1,7 +1,7 @@
 //! `baton connect`: remembers the servers of a project.
 
 use baton_api::exit::{Exit, Failed, Outcome};
-use baton_protocol::id::MeshName;
+use baton_base::id::MeshName;
 use serde_json::json;
 
 use crate::laptop::projects::{self, Project};

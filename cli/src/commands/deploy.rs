@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_base::id::{ServiceName, Version};
 use baton_deploy::input::Input;
 use baton_deploy::{Request, job, plan};
-use baton_protocol::fleet::command::Direction;
-use baton_protocol::id::{ServiceName, Version};
+use baton_rollout::fleet::command::Direction;
 use baton_service::adopted::changes;
 use baton_source::asset::AssetChoice;
 use baton_source::definition::{present_project_builds, service_of};

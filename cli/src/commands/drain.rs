@@ -5,8 +5,8 @@ use std::time::Duration;
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::MaintenanceState;
-use baton_protocol::fleet::maintenance::WorkState;
-use baton_protocol::id::NodeName;
+use baton_base::id::NodeName;
+use baton_rollout::fleet::maintenance::WorkState;
 use serde_json::json;
 
 use crate::maintenance::wait::{End, Goal, wait};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::health::FollowerState;
+use baton_base::id::GroupName;
 use baton_deploy::follow::{self, Settings};
-use baton_protocol::id::GroupName;
 use baton_source::{absolute, github};
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use baton_api::exit::{Exit, Outcome};
 use baton_api::view::GateState;
-use baton_protocol::id::GateName;
+use baton_base::id::GateName;
 
 use crate::options::group::GroupOption;
 use crate::options::shared::Shared;

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_backup::archive::Archive;
 use baton_backup::import::{self, Offer};
+use baton_base::id::ReleaseId;
 use baton_files::access::{self, Access};
 use baton_host::daemon;
 use baton_host::keys::MeshFile;
 use baton_host::store::Store;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::id::ReleaseId;
+use baton_rollout::fleet::Fleet;
 
 use crate::laptop::relay::Feed;
 use crate::laptop::transfer;

@@ -1,12 +1,12 @@
 //! `baton init`: founds a mesh.
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_base::id::{MeshName, NodeId};
 use baton_host::daemon;
 use baton_host::kernel::CAN_SERVE;
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_node::disk::STATE_FILE;
 use baton_node::succession;
-use baton_protocol::id::{MeshName, NodeId};
 use baton_provision::admission::token;
 
 use crate::laptop::projects;

@@ -2,7 +2,7 @@
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{JobView, RunView};
-use baton_protocol::id::{GroupName, JobName};
+use baton_base::id::{GroupName, JobName};
 
 use crate::options::group::GroupOption;
 use crate::options::shared::Shared;

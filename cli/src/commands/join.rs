@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_backup::import;
+use baton_base::id::MeshId;
 use baton_host::daemon;
 use baton_host::keys::MeshFile;
 use baton_host::store::Store;
+use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::token::JoinToken;
 use baton_node::joining::{self, JoinError};
-use baton_protocol::id::MeshId;
-use baton_protocol::trust::certificate::MemberRole;
-use baton_protocol::trust::token::JoinToken;
 use serde::Serialize;
 
 use crate::laptop::relay::{Feed, Relay};

@@ -7,12 +7,12 @@ use std::time::Duration;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{CredentialView, local_time};
 use baton_api::wall_clock::since_1970;
+use baton_base::id::{GroupName, KeyName, MeshId, ServiceName};
+use baton_base::level::Level;
+use baton_base::time::UnixTime;
 use baton_host::daemon;
 use baton_host::keys;
-use baton_protocol::id::{GroupName, KeyName, MeshId, ServiceName};
-use baton_protocol::level::Level;
-use baton_protocol::time::UnixTime;
-use baton_protocol::trust::credential::{
+use baton_mesh::trust::credential::{
     Credential, Permission, Rights, Scope, SignedCredential, Signer,
 };
 use baton_provision::admission::{credential, token};

@@ -5,10 +5,10 @@ use std::time::Duration;
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::ByPerson;
+use baton_base::level::Level;
 use baton_host::keys;
-use baton_protocol::fleet::maintenance::WorkState;
-use baton_protocol::level::Level;
 use baton_provision::admission::token;
+use baton_rollout::fleet::maintenance::WorkState;
 use serde_json::json;
 
 use crate::maintenance::permit::{await_permit, report_surely};

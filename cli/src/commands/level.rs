@@ -4,7 +4,7 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::ByPerson;
 use baton_api::view::LevelView;
-use baton_protocol::level::Level;
+use baton_base::level::Level;
 
 use crate::options::shared::Shared;
 use crate::terminal::output::{print_line, show};

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::TakeoverRequest;
+use baton_base::id::{LogIndex, MeshId, NodeId, NodeName};
 use baton_host::daemon;
 use baton_host::keys::{self, KeyFile, MeshFile};
-use baton_protocol::id::{LogIndex, MeshId, NodeId, NodeName};
-use baton_protocol::membership::FULL_MESH_MAX;
-use baton_protocol::trust::key::SecretKey;
-use baton_protocol::trust::recovery;
-use baton_protocol::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
+use baton_mesh::membership::FULL_MESH_MAX;
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::recovery;
+use baton_mesh::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
 use serde_json::json;
 
 use crate::options::shared::Shared;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use baton_api::exit::Outcome;
-use baton_protocol::id::NodeName;
+use baton_base::id::NodeName;
 
 use crate::options::group::GroupOption;
 use crate::options::shared::Shared;

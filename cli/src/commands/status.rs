@@ -12,7 +12,7 @@ use baton_api::view::{GroupView, Level, Notice, Overview, ServiceState, local_ti
 use baton_api::wall_clock::since_1970;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
-use baton_protocol::monitor::problems::CONFIRMED_AFTER;
+use baton_rollout::monitor::problems::CONFIRMED_AFTER;
 
 use crate::cli::advice::for_reader;
 use crate::laptop::relay;

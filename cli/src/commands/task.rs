@@ -3,7 +3,7 @@
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Outcome};
 use baton_api::request::TaskRequest;
-use baton_protocol::id::TaskName;
+use baton_base::id::TaskName;
 use serde_json::json;
 
 use crate::options::group::GroupOption;

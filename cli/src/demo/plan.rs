@@ -4,7 +4,7 @@ use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::fleet::policy::{Cap, CapError, CapSyntax};
+use baton_rollout::fleet::policy::{Cap, CapError, CapSyntax};
 
 /// Range below the ports that the kernel gives to clients by default. No client's connection can take one of these
 /// ports before the demo uses it.

@@ -212,7 +212,7 @@ mod tests {
                 balancer_delay_ms: 900,
                 bad,
             };
-            let read = baton_protocol::baton_toml::service::parse(&definition.text()).unwrap();
+            let read = baton_spec::service::parse(&definition.text()).unwrap();
             let command = read.spec.unwrap().run.command;
             assert_eq!(command.first().unwrap(), "/opt/a \"b\"/baton");
             assert_eq!(command.contains(&"--bad".to_owned()), bad);

@@ -4,9 +4,9 @@ use std::os::unix::process::ExitStatusExt as _;
 
 use baton_api::exit::{Exit, Outcome};
 use baton_api::view::{PastRollout, Status};
+use baton_base::id::{ChunkHash, GroupName, ServiceName, Version};
 use baton_deploy::input::Input;
-use baton_protocol::id::{ChunkHash, GroupName, ServiceName, Version};
-use baton_protocol::trust::credential::{Rights, Scope};
+use baton_mesh::trust::credential::{Rights, Scope};
 use baton_source::member::may_build;
 use rustix::process::Signal;
 use serde_json::{Value, json};

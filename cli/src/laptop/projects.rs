@@ -8,9 +8,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use baton_api::exit::Failed;
+use baton_base::id::MeshName;
 use baton_files::access::Access;
 use baton_files::{file, saved};
-use baton_protocol::id::MeshName;
 use serde::{Deserialize, Serialize};
 
 use crate::ssh::login::Login;

@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::fix::Reader;
-use baton_protocol::id::{ChunkHash, ServiceName};
+use baton_base::id::{ChunkHash, ServiceName};
 use baton_source::definition::service_of;
 use baton_source::git::Repository;
 use rustix::process::{Pid, Signal, getpid, kill_process};

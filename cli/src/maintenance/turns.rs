@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use baton_api::exit::Failed;
 use baton_api::view::{by_name, named, span};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use tokio::task::JoinSet;
 
 use crate::options::shared::Shared;

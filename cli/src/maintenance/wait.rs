@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use baton_api::exit::Failed;
 use baton_api::view::{MaintenanceState, MaintenanceView};
-use baton_protocol::id::MaintenanceId;
+use baton_base::id::MaintenanceId;
 
 use crate::options::shared::Shared;
 use crate::terminal::output::{Format, tell_line};

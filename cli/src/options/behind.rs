@@ -1,9 +1,9 @@
 //! Options `--behind` and `--front-port`.
 
 use baton_api::exit::Failed;
-use baton_protocol::behind::{Behind, HEALTH_PATH, Network};
-use baton_protocol::fleet::document::FRONT_PORT;
-use baton_protocol::fleet::document::values::Spelled as _;
+use baton_rollout::behind::{Behind, HEALTH_PATH, Network};
+use baton_rollout::fleet::document::FRONT_PORT;
+use baton_rollout::fleet::document::values::Spelled as _;
 
 /// Options for a group whose users come through a balancer that baton cannot read.
 #[derive(Debug, Default, clap::Args)]

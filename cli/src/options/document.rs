@@ -4,7 +4,7 @@ use std::path::Path;
 
 use baton_api::exit::{Exit, Failed};
 use baton_files::saved;
-use baton_protocol::fleet::document::{DOCUMENT_BYTES_MAX, Document};
+use baton_rollout::fleet::document::{DOCUMENT_BYTES_MAX, Document};
 
 /// Reads a file in TOML, or in JSON as Ansible, Puppet and Chef write it. `-` stands for standard input.
 pub fn read(file: &Path) -> Result<Document, Failed> {

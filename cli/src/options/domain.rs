@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use baton_api::exit::Failed;
 use baton_balancer::domains::certificate::{Bundle, FILE_BYTES_MAX};
+use baton_base::id::GroupName;
 use baton_files::saved;
-use baton_protocol::domain::Domain;
-use baton_protocol::fleet::document::Document;
-use baton_protocol::fleet::document::values::Spelled as _;
-use baton_protocol::fleet::settings::definition::Domains;
-use baton_protocol::id::GroupName;
+use baton_rollout::domain::Domain;
+use baton_rollout::fleet::document::Document;
+use baton_rollout::fleet::document::values::Spelled as _;
+use baton_rollout::fleet::settings::definition::Domains;
 
 use crate::options::shared::Shared;
 use crate::provision::preparation;

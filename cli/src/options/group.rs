@@ -3,7 +3,7 @@
 use baton_api::client::Client;
 use baton_api::exit::Failed;
 use baton_api::view::GroupView;
-use baton_protocol::id::{GroupName, ServiceName};
+use baton_base::id::{GroupName, ServiceName};
 
 use crate::laptop::relay::project_service;
 

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use baton_api::exit::Failed;
 use baton_files::saved;
-use baton_protocol::fleet::settings::keys::Secret;
-use baton_protocol::fleet::settings::lines::{LINE_FILES_MAX, LINES_BYTES_MAX, Lines};
+use baton_rollout::fleet::settings::keys::Secret;
+use baton_rollout::fleet::settings::lines::{LINE_FILES_MAX, LINES_BYTES_MAX, Lines};
 
 /// Option for the own lines.
 #[derive(Debug, Default, clap::Args)]

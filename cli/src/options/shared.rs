@@ -30,7 +30,7 @@ pub struct Shared {
     ssh: Vec<String>,
     /// Mesh to work on, if this project has several, such as staging [default: the first one that it had].
     #[arg(long, global = true, env = "BATON_MESH", value_name = "NAME")]
-    pub mesh: Option<baton_protocol::id::MeshName>,
+    pub mesh: Option<baton_base::id::MeshName>,
     /// Server of the mesh that deploys for this machine, which is outside: HOST or HOST:PORT. Separate several by commas. Only for
     /// deploy, plan, rollback, rollout and logs, with a key in the variable BATON_KEY.
     #[arg(long, global = true, env = "BATON_REMOTE", value_name = "HOST", value_delimiter = ',')]

@@ -4,7 +4,7 @@ use std::io::{self, BufRead as _, Read as _};
 use std::str::FromStr;
 use std::time::Duration;
 
-use baton_protocol::baton_toml::duration;
+use baton_spec::duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::de::DeserializeOwned;
 use serde::de::value::{Error, StringDeserializer};

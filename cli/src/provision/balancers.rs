@@ -7,8 +7,8 @@ use baton_api::caller::person;
 use baton_api::exit::Failed;
 use baton_api::settings::{BalancerSetup, DefinitionRequest};
 use baton_api::view::{CertificateView, GroupView, NodeView};
-use baton_protocol::id::{GroupName, NodeName};
-use baton_protocol::released_text;
+use baton_base::id::{GroupName, NodeName};
+use baton_rollout::released_text;
 
 use crate::options::shared::Shared;
 use crate::provision::settings::{LOOK_EVERY, view_of};

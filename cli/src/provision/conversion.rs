@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use baton_api::exit::{Exit, Failed};
 use baton_api::view::MaintenanceState;
+use baton_base::id::GroupName;
 use baton_host::daemon;
-use baton_protocol::fleet::maintenance::WorkState;
-use baton_protocol::id::GroupName;
 use baton_provision::conversion::{Proposal, Subject, Target};
+use baton_rollout::fleet::maintenance::WorkState;
 use baton_source::definition::spec_in_service;
 
 use crate::maintenance::Work;

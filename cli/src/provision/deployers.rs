@@ -2,7 +2,7 @@
 
 use baton_api::exit::Failed;
 use baton_api::view::{Deployers, Level, Notice};
-use baton_protocol::trust::credential::Rights;
+use baton_mesh::trust::credential::Rights;
 
 use crate::options::shared::Shared;
 use crate::provision::preparation::Server;

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use baton_api::exit::Failed;
+use baton_base::id::{MeshId, MeshName, NodeId};
 use baton_host::daemon;
 use baton_host::keys::{self, KeyFile, MeshFile};
-use baton_protocol::id::{MeshId, MeshName, NodeId};
-use baton_protocol::trust::credential::Signer;
-use baton_protocol::trust::key::SecretKey;
-use baton_protocol::trust::token::Contacts;
-use baton_protocol::trust::{self, recovery};
+use baton_mesh::trust::credential::Signer;
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::Contacts;
+use baton_mesh::trust::{self, recovery};
 use serde::{Deserialize, Serialize};
 
 use crate::options::shared::Shared;

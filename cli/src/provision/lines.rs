@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_api::exit::Failed;
 use baton_api::health::LocalSetup;
 use baton_api::view::Status;
-use baton_protocol::fleet::settings::lines::{LinePart, Lines};
-use baton_protocol::id::GroupName;
-use baton_protocol::level::Level;
+use baton_base::id::GroupName;
+use baton_base::level::Level;
 use baton_provision::preparation::lines::shown;
 use baton_provision::preparation::{Blueprint, Role};
+use baton_rollout::fleet::settings::lines::{LinePart, Lines};
 
 use crate::options::shared::Shared;
 use crate::provision::preparation::{self, Agreement};

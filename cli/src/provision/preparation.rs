@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use baton_api::document::DocumentView;
 use baton_api::exit::{Exit, Failed};
-use baton_protocol::fleet::settings::definition::GroupKind;
-use baton_protocol::fleet::settings::lines::Lines;
-use baton_protocol::id::{GroupName, NodeName};
+use baton_base::id::{GroupName, NodeName};
 use baton_provision::preparation::model::Model;
 use baton_provision::preparation::{Request, Shown};
+use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::fleet::settings::lines::Lines;
 use clap::builder::TypedValueParser;
 use futures::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
@@ -122,7 +122,7 @@ pub async fn members(
         let node = node.ok_or_else(|| {
             Failed::refused(format!("there is no server {name}; to list them: baton server list"))
         })?;
-        if node.role == baton_protocol::trust::certificate::MemberRole::Witness {
+        if node.role == baton_mesh::trust::certificate::MemberRole::Witness {
             return Err(Failed::refused(format!("{name} is a witness, and runs no service")));
         }
         let access = enter(shared, name).await.map_err(|failed| Failed {

@@ -6,10 +6,10 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::RestartRequest;
 use baton_api::view::GroupView;
+use baton_base::id::GroupName;
 use baton_deploy::plan::planned;
 use baton_deploy::wait::wait_silently;
-use baton_protocol::fleet::proxies::ProxyRestart;
-use baton_protocol::id::GroupName;
+use baton_rollout::fleet::proxies::ProxyRestart;
 use tokio::time::sleep;
 
 use crate::options::shared::Shared;

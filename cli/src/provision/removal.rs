@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use baton_api::exit::Failed;
 use baton_api::fix::Fix;
 use baton_api::view::Status;
+use baton_base::id::GroupName;
 use baton_files::paths::DATA_DIR;
-use baton_protocol::id::GroupName;
 use baton_provision::preparation::undo::{Kept, Staying, undo};
 
 use crate::laptop::relay;

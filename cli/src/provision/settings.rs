@@ -8,10 +8,10 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::{SettingsChanged, SettingsRequest};
 use baton_api::text::overriding;
 use baton_api::view::{GroupView, Outlook, ServiceState, named};
+use baton_base::id::{GroupName, NodeName};
 use baton_deploy::plan::planned;
 use baton_deploy::wait::wait;
 use baton_node::monitor::rules;
-use baton_protocol::id::{GroupName, NodeName};
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -5,8 +5,8 @@ use baton_api::exit::{Exit, Failed};
 use baton_api::request::ByPerson;
 use baton_api::settings::DefinitionRequest;
 use baton_api::view::Roles;
-use baton_protocol::fleet::settings::definition::Builder;
-use baton_protocol::id::{GroupName, NodeName};
+use baton_base::id::{GroupName, NodeName};
+use baton_rollout::fleet::settings::definition::Builder;
 use serde::{Deserialize, Serialize};
 
 use crate::options::shared::Shared;

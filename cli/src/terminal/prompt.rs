@@ -8,8 +8,8 @@ use std::os::fd::AsFd as _;
 use std::time::Duration;
 
 use baton_api::exit::Failed;
+use baton_base::limits::VARIABLE_BYTES_MAX;
 use baton_host::kernel::awaits_input;
-use baton_protocol::limits::VARIABLE_BYTES_MAX;
 use rustix::termios::{
     InputModes, LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };

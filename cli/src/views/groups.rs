@@ -5,9 +5,9 @@ use std::time::Duration;
 use baton_api::settings::Effects;
 use baton_api::settings::SettingsView;
 use baton_api::view::{CertificateView, GroupView, local_time};
-use baton_protocol::fleet::absence::AbsentAfter;
-use baton_protocol::fleet::policy::Strategy;
-use baton_protocol::id::GateName;
+use baton_base::id::GateName;
+use baton_rollout::fleet::absence::AbsentAfter;
+use baton_rollout::fleet::policy::Strategy;
 
 use super::commit_in_words;
 use crate::terminal::output::in_one_line;
@@ -136,7 +136,7 @@ fn policy_lines(group: &GroupView) -> String {
             )
         }
     }
-    if policy.zones == baton_protocol::fleet::zones::Zones::OneByOne {
+    if policy.zones == baton_rollout::fleet::zones::Zones::OneByOne {
         lines += &format!("\n{name}: a rollout goes zone by zone");
     }
     for window in &policy.freeze {
@@ -170,7 +170,7 @@ fn versions(group: &GroupView) -> String {
 #[cfg(test)]
 mod tests {
     use baton_api::view::PolicyView;
-    use baton_protocol::fleet::policy::Policy;
+    use baton_rollout::fleet::policy::Policy;
 
     use super::*;
     use crate::views::samples::two_servers;

@@ -11,7 +11,7 @@ pub mod transfer;
 mod turns;
 
 use baton_api::view::{AuditView, GateView, PastRollout, first_line, local_time};
-use baton_protocol::artifact::origin::{Origin, short_commit};
+use baton_release::origin::{Origin, short_commit};
 
 use crate::terminal::output::{or_dash, table};
 

@@ -9,11 +9,11 @@ use baton_api::request::Accepted;
 use baton_api::view::{
     GateState, GateView, RolloutNode, RolloutState, RolloutView, TaskState, first_line, span,
 };
+use baton_base::id::GroupName;
 use baton_deploy::wait::wait;
-use baton_protocol::agent::report::left_open_in_words;
-use baton_protocol::fleet::switch::SwitchStep;
-use baton_protocol::id::GroupName;
-use baton_protocol::released_text;
+use baton_rollout::agent::report::left_open_in_words;
+use baton_rollout::fleet::switch::SwitchStep;
+use baton_rollout::released_text;
 use indicatif::ProgressBar;
 use serde_json::json;
 
@@ -479,7 +479,7 @@ pub async fn follow(
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::fleet::group::Standing;
+    use baton_rollout::fleet::group::Standing;
     use serde_json::json;
 
     use super::*;

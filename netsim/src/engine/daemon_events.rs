@@ -2,15 +2,15 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::releases::StoreEvent;
-use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::agent::visit::real_site::SiteVisit;
-use baton_protocol::agent::worker_orders::WorkerOrder;
-use baton_protocol::disk::Token;
-use baton_protocol::id::NodeId;
+use baton_base::disk::Token;
+use baton_base::id::NodeId;
+use baton_mesh::swarm::{ObjectId, TransferEvent};
 use baton_protocol::node::Input;
-use baton_protocol::slot::Slot;
-use baton_protocol::swarm::{ObjectId, TransferEvent};
+use baton_rollout::agent::releases::StoreEvent;
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::agent::visit::real_site::SiteVisit;
+use baton_rollout::agent::worker_orders::WorkerOrder;
+use baton_rollout::slot::Slot;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::outputs::confirms_early;
@@ -83,7 +83,7 @@ impl World {
             }
             // The service stays as it is, like an adopted unit. Without the group, the daemon starts anew.
             News::Cleared { daemon_run } => self.in_daemon_run(host, daemon_run).then(|| {
-                Input::Cleared(group(), baton_protocol::agent::removed_groups::Remains::AdoptedUnit)
+                Input::Cleared(group(), baton_rollout::agent::removed_groups::Remains::AdoptedUnit)
             }),
             News::WorkersLimited { daemon_run, order } => self
                 .in_daemon_run(host, daemon_run)

@@ -1,13 +1,13 @@
 //! Events of the simulation.
 
-use baton_protocol::agent::controller::TrafficHook;
-use baton_protocol::agent::shutdown;
-use baton_protocol::fleet::job::RunId;
-use baton_protocol::id::{PermitId, ReleaseId};
-use baton_protocol::membership::Address;
+use baton_base::id::{PermitId, ReleaseId};
+use baton_mesh::membership::Address;
+use baton_mesh::swarm::ObjectId;
 use baton_protocol::node::{Answer, Failure, Operation};
-use baton_protocol::slot::Slot;
-use baton_protocol::swarm::ObjectId;
+use baton_rollout::agent::controller::TrafficHook;
+use baton_rollout::agent::shutdown;
+use baton_rollout::fleet::job::RunId;
+use baton_rollout::slot::Slot;
 
 use crate::engine::daemon_events::News;
 use crate::faults::fault::Fault;

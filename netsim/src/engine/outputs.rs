@@ -2,13 +2,13 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::releases::{StoreCommand, StoreEvent};
-use baton_protocol::artifact::portion::PortionCommand;
-use baton_protocol::disk::Batch;
-use baton_protocol::membership::ConnectionCommand;
-use baton_protocol::mutant::{self, Mutant};
+use baton_base::disk::Batch;
+use baton_base::mutant::{self, Mutant};
+use baton_mesh::membership::ConnectionCommand;
+use baton_mesh::swarm::TransferCommand;
 use baton_protocol::node::{Note, Output};
-use baton_protocol::swarm::TransferCommand;
+use baton_release::portion::PortionCommand;
+use baton_rollout::agent::releases::{StoreCommand, StoreEvent};
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};

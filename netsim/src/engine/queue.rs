@@ -5,7 +5,7 @@ use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::BinaryHeap;
 
-use baton_protocol::time::Instant;
+use baton_base::time::Instant;
 
 use crate::engine::event::Event;
 

@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::id::{LogIndex, NodeId, NodeName, ReleaseId};
-use baton_protocol::machine::Machine as _;
-use baton_protocol::membership::Address;
-use baton_protocol::mutant::{self, Mutant};
+use baton_base::id::{LogIndex, NodeId, NodeName, ReleaseId};
+use baton_base::machine::Machine as _;
+use baton_base::mutant::{self, Mutant};
+use baton_base::rng::Rng;
+use baton_base::time::{Instant, UnixTime};
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::membership::Address;
 use baton_protocol::node::{Input, Node};
-use baton_protocol::rng::Rng;
 use baton_protocol::state::ReplicatedState;
-use baton_protocol::time::{Instant, UnixTime};
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};

@@ -3,15 +3,15 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use baton_protocol::disk::Key;
-use baton_protocol::fleet::command::Direction;
-use baton_protocol::fleet::maintenance::MaintenanceKind;
-use baton_protocol::fleet::policy::Cap;
-use baton_protocol::fleet::way_back::RollbackLimits;
-use baton_protocol::id::NodeName;
-use baton_protocol::level::Level;
+use baton_base::disk::Key;
+use baton_base::id::NodeName;
+use baton_base::level::Level;
 use baton_protocol::node::Operation;
-use baton_protocol::slot::Slot;
+use baton_rollout::fleet::command::Direction;
+use baton_rollout::fleet::maintenance::MaintenanceKind;
+use baton_rollout::fleet::policy::Cap;
+use baton_rollout::fleet::way_back::RollbackLimits;
+use baton_rollout::slot::Slot;
 
 use crate::engine::event::{Event, Host, Step};
 use crate::engine::world::World;

@@ -3,8 +3,8 @@
 
 use core::time::Duration;
 
-use baton_protocol::fleet::command::Order;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_rollout::fleet::command::Order;
 use serde::Deserialize;
 
 use crate::engine::event::Host;

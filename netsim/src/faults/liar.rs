@@ -2,15 +2,15 @@
 
 use core::time::Duration;
 
-use baton_protocol::codec;
-use baton_protocol::fleet::command::Command;
-use baton_protocol::fleet::policy::PolicyChange;
-use baton_protocol::fleet::signed_command::{Author, SignedCommand};
-use baton_protocol::id::NodeId;
+use baton_base::codec;
+use baton_base::id::NodeId;
+use baton_base::rng::Rng;
+use baton_mesh::swarm::{Bitmap, ObjectId, SwarmMessage};
 use baton_protocol::node::Operation;
-use baton_protocol::rng::Rng;
-use baton_protocol::swarm::{Bitmap, ObjectId, SwarmMessage};
 use baton_protocol::wire::Message;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::policy::PolicyChange;
+use baton_rollout::fleet::signed_command::{Author, SignedCommand};
 use serde::Deserialize;
 
 use crate::engine::daemon_events::News;

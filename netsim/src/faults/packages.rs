@@ -2,9 +2,9 @@
 
 use core::time::Duration;
 
-use baton_protocol::level::Level;
+use baton_base::level::Level;
+use baton_base::time::UnixTime;
 use baton_protocol::node::RISES_AFTER;
-use baton_protocol::time::UnixTime;
 
 use crate::engine::event::Host;
 use crate::engine::world::World;

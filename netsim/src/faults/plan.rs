@@ -7,9 +7,9 @@ use core::str::FromStr;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use baton_protocol::fleet::command::Order;
-use baton_protocol::rng::Rng;
-use baton_protocol::time::Instant;
+use baton_base::rng::Rng;
+use baton_base::time::Instant;
+use baton_rollout::fleet::command::Order;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

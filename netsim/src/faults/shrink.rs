@@ -105,7 +105,7 @@ fn without(failure: &Failure, items: &[Item]) -> Option<Failure> {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::mutant::Mutant;
+    use baton_base::mutant::Mutant;
 
     use super::*;
 

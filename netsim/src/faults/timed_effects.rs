@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::time::Instant;
+use baton_base::time::Instant;
 
 /// Temporary effect of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,11 +2,11 @@
 
 use core::time::Duration;
 
-use baton_protocol::fleet::command::{Direction, Order};
-use baton_protocol::id::NodeId;
+use baton_base::id::NodeId;
+use baton_base::rng::Rng;
+use baton_base::time::Instant;
 use baton_protocol::node::Operation;
-use baton_protocol::rng::Rng;
-use baton_protocol::time::Instant;
+use baton_rollout::fleet::command::{Direction, Order};
 use serde::Deserialize;
 
 use crate::engine::event::{Event, Host};

@@ -5,15 +5,15 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::balancer::{AgentLink, BalancerStatus, Server as Seen, Weighting};
-use baton_protocol::agent::requests::{Details, RequestCount};
-use baton_protocol::agent::routes::{Outcome, RouteCount};
-use baton_protocol::agent::steering::{Answer, Lane, weights};
-use baton_protocol::fleet::canary::Weight;
+use baton_base::rng::Rng;
+use baton_base::time::Instant;
 use baton_protocol::node::Input;
-use baton_protocol::rng::Rng;
-use baton_protocol::slot::Slot;
-use baton_protocol::time::Instant;
+use baton_rollout::agent::balancer::{AgentLink, BalancerStatus, Server as Seen, Weighting};
+use baton_rollout::agent::requests::{Details, RequestCount};
+use baton_rollout::agent::routes::{Outcome, RouteCount};
+use baton_rollout::agent::steering::{Answer, Lane, weights};
+use baton_rollout::fleet::canary::Weight;
+use baton_rollout::slot::Slot;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

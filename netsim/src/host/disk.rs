@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use baton_protocol::consensus::Kept;
-use baton_protocol::disk::{Batch, Key, Value};
-use baton_protocol::id::GroupName;
-use baton_protocol::rng::Rng;
+use baton_base::disk::{Batch, Key, Value};
+use baton_base::id::GroupName;
+use baton_base::rng::Rng;
+use baton_mesh::consensus::Kept;
 
 /// Durable data, and batches that are not synced yet.
 #[derive(Clone, Debug, Default)]

@@ -3,16 +3,16 @@
 
 use core::time::Duration;
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::Direction;
-use baton_protocol::fleet::rollout::{Rollout, RolloutPhase};
-use baton_protocol::follow::{
+use baton_base::id::{ReleaseId, Sequence};
+use baton_base::time::Instant;
+use baton_protocol::node::{Answer, Failure, Node, Operation};
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::Direction;
+use baton_rollout::fleet::rollout::{Rollout, RolloutPhase};
+use baton_rollout::follow::{
     Attempt, Facts, Follower, KnownRelease, Outcome, PAUSE, PastRollout, Phase, Report, Step,
     Supply,
 };
-use baton_protocol::id::{ReleaseId, Sequence};
-use baton_protocol::node::{Answer, Failure, Node, Operation};
-use baton_protocol::time::Instant;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -2,9 +2,9 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::gates::{GateResult, Measurement};
+use baton_base::time::Instant;
 use baton_protocol::node::Input;
-use baton_protocol::time::Instant;
+use baton_rollout::agent::gates::{GateResult, Measurement};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -2,10 +2,10 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::controller::TrafficHook;
-use baton_protocol::agent::service::ServiceEvent;
 use baton_protocol::node::Input;
-use baton_protocol::slot::Slot;
+use baton_rollout::agent::controller::TrafficHook;
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::slot::Slot;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

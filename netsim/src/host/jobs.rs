@@ -2,11 +2,11 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::jobs::JobAction;
-use baton_protocol::fleet::job::RunId;
-use baton_protocol::fleet::task::TaskOutcome;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 use baton_protocol::node::Input;
+use baton_rollout::agent::jobs::JobAction;
+use baton_rollout::fleet::job::RunId;
+use baton_rollout::fleet::task::TaskOutcome;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -2,14 +2,14 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::agent::warm_up::WarmUp;
-use baton_protocol::fleet::canary::Weight;
-use baton_protocol::id::NodeId;
-use baton_protocol::membership::Address;
+use baton_base::id::NodeId;
+use baton_base::time::Instant;
+use baton_mesh::membership::Address;
 use baton_protocol::node::{Failure, Input, Node};
-use baton_protocol::slot::Slot;
-use baton_protocol::time::Instant;
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::agent::warm_up::WarmUp;
+use baton_rollout::fleet::canary::Weight;
+use baton_rollout::slot::Slot;
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};

@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::worker_orders::WorkerOrder;
 use baton_protocol::node::Input;
+use baton_rollout::agent::worker_orders::WorkerOrder;
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};

@@ -2,16 +2,16 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::releases::StoreEvent;
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::artifact::portion::{Portion, PortionEvent, QUOTA_BYTES, SignedPortion};
-use baton_protocol::codec;
-use baton_protocol::id::ReleaseId;
-use baton_protocol::level::Level;
-use baton_protocol::limits::CHUNK_BYTES_MAX;
+use baton_base::codec;
+use baton_base::id::ReleaseId;
+use baton_base::level::Level;
+use baton_base::limits::CHUNK_BYTES_MAX;
+use baton_mesh::chunk::ChunkRef;
 use baton_protocol::node::{Input, Operation};
 use baton_protocol::wire::Message;
+use baton_release::header::ReadHeader as _;
+use baton_release::portion::{Portion, PortionEvent, QUOTA_BYTES, SignedPortion};
+use baton_rollout::agent::releases::StoreEvent;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
@@ -93,7 +93,7 @@ impl World {
 
     /// Signs a portion, and lets the network know its chunks.
     fn publish(&mut self, portion: &Portion) -> SignedPortion {
-        let signed = baton_protocol::trust::portion::sign(&self.mesh.signer, portion);
+        let signed = baton_release::trust::portion::sign(&self.mesh.signer, portion);
         self.portions.insert(signed.id(), portion.chunks.clone().into());
         signed
     }

@@ -3,9 +3,9 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::visit::real_site::{Side, SiteOrder, SiteVisit};
-use baton_protocol::agent::visit::{Answer, Site, Tour};
 use baton_protocol::node::Input;
+use baton_rollout::agent::visit::real_site::{Side, SiteOrder, SiteVisit};
+use baton_rollout::agent::visit::{Answer, Site, Tour};
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};

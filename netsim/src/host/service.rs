@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use baton_protocol::agent::controller::{Balance, ServiceAction, TrafficHook};
-use baton_protocol::agent::port::{Listener, PortCheck, PortVerdict, Program};
-use baton_protocol::agent::service::{Connections, ServiceEvent};
-use baton_protocol::agent::warm_up::WarmUp;
-use baton_protocol::fleet::canary::Weight;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 use baton_protocol::node::settings::OpenRevision;
-use baton_protocol::slot::Slot;
+use baton_rollout::agent::controller::{Balance, ServiceAction, TrafficHook};
+use baton_rollout::agent::port::{Listener, PortCheck, PortVerdict, Program};
+use baton_rollout::agent::service::{Connections, ServiceEvent};
+use baton_rollout::agent::warm_up::WarmUp;
+use baton_rollout::fleet::canary::Weight;
+use baton_rollout::slot::Slot;
 
 use crate::engine::event::Step;
 use crate::host::shared_socket::SocketStart;

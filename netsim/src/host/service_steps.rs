@@ -3,12 +3,12 @@
 use core::time::Duration;
 use std::sync::Arc;
 
-use baton_protocol::agent::controller::ServiceAction;
-use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::agent::visit::{Answer, Tour};
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 use baton_protocol::node::Input;
-use baton_protocol::slot::Slot;
+use baton_rollout::agent::controller::ServiceAction;
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::agent::visit::{Answer, Tour};
+use baton_rollout::slot::Slot;
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host, Step};

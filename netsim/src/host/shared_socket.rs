@@ -5,10 +5,10 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::id::ReleaseId;
-use baton_protocol::slot::Slot;
-use baton_protocol::time::Instant;
+use baton_base::id::ReleaseId;
+use baton_base::time::Instant;
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::slot::Slot;
 
 use crate::host::service::Process;
 use crate::host::simulated_host::SimulatedHost;

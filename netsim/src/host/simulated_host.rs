@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use baton_protocol::id::{LogIndex, PermitId, ReleaseId, RequestId};
+use baton_base::id::{LogIndex, PermitId, ReleaseId, RequestId};
+use baton_base::time::Instant;
 use baton_protocol::node::settings::Offer;
 use baton_protocol::node::{Input, Node, NodeConfig, Operation};
-use baton_protocol::slot::{SideBySide, Slot};
-use baton_protocol::time::Instant;
+use baton_rollout::slot::{SideBySide, Slot};
 
 use crate::faults::liar::Liar;
 use crate::faults::timed_effects::TimedEffects;

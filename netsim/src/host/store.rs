@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use baton_protocol::agent::releases::{Contents, StoreCommand, StoreEvent};
-use baton_protocol::artifact::header::{ChunkRef, SignedHeader};
-use baton_protocol::artifact::portion::{Portion, PortionCommand, PortionEvent};
-use baton_protocol::id::{ChunkHash, NodeId, ReleaseId};
-use baton_protocol::rng::Rng;
-use baton_protocol::swarm::{Bitmap, ObjectId, Part};
+use baton_base::id::{ChunkHash, NodeId, ReleaseId};
+use baton_base::rng::Rng;
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::swarm::{Bitmap, ObjectId, Part};
+use baton_release::portion::{Portion, PortionCommand, PortionEvent};
+use baton_rollout::agent::releases::{Contents, StoreCommand, StoreEvent};
 use serde::Deserialize;
 
 /// Release as its publisher made it.

@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
-use baton_protocol::rng::Rng;
-use baton_protocol::time::Instant;
+use baton_base::rng::Rng;
+use baton_base::time::Instant;
 use serde::Deserialize;
 
 use crate::engine::event::{Host, Step};

@@ -5,9 +5,9 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use baton_protocol::fleet::permit::PermitKind;
-use baton_protocol::id::NodeId;
-use baton_protocol::time::Instant;
+use baton_base::id::NodeId;
+use baton_base::time::Instant;
+use baton_rollout::fleet::permit::PermitKind;
 
 use super::Judge;
 use crate::engine::event::Host;

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use baton_protocol::codec;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::id::LogIndex;
+use baton_base::codec;
+use baton_base::id::LogIndex;
+use baton_rollout::fleet::Fleet;
 
 use crate::engine::event::Host;
 

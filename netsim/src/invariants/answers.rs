@@ -4,17 +4,17 @@
 //!
 //! The judge passes in the log, entry by entry, each with its result.
 
-use baton_protocol::fleet::balancers::BalancerCommand;
-use baton_protocol::fleet::command::Command;
-use baton_protocol::fleet::event::{Event, Refusal};
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::settings::SettingsCommand;
-use baton_protocol::fleet::signed_command::VerifiedCommand;
-use baton_protocol::fleet::{Applied, Fleet};
-use baton_protocol::id::{LogIndex, NodeId, NodeName};
-use baton_protocol::level::Level;
+use baton_base::id::{LogIndex, NodeId, NodeName};
+use baton_base::level::Level;
+use baton_mesh::trust::credential::Signer;
 use baton_protocol::node::{Answer, Failure, Operation};
-use baton_protocol::trust::credential::Signer;
+use baton_rollout::fleet::balancers::BalancerCommand;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::event::{Event, Refusal};
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::settings::SettingsCommand;
+use baton_rollout::fleet::signed_command::VerifiedCommand;
+use baton_rollout::fleet::{Applied, Fleet};
 
 /// Committed request, with its result.
 #[derive(Debug)]
@@ -258,8 +258,8 @@ fn said(outcome: Result<Vec<Event>, Refusal>) -> Result<Answer, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::consensus::CommittedEntry;
-    use baton_protocol::fleet::command::Order;
+    use baton_mesh::consensus::CommittedEntry;
+    use baton_rollout::fleet::command::Order;
 
     use super::*;
 

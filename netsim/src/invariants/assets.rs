@@ -1,14 +1,14 @@
 //! Rule Static files: no server gets a permit for a new release while a server that the leader knows to be in use lacks its
 //! static files.
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::id::NodeId;
+use baton_base::id::NodeId;
+use baton_rollout::fleet::Fleet;
 
 use super::Judge;
 use super::log::Committed;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
-use baton_protocol::fleet::command::Command;
+use baton_rollout::fleet::command::Command;
 
 /// Checks the grants of an entry.
 pub(super) fn check(

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::canary::Weight;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::policy::Strategy;
-use baton_protocol::fleet::rollout::Rollout;
-use baton_protocol::slot::Slot;
-use baton_protocol::time::Instant;
+use baton_base::time::Instant;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::canary::Weight;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::policy::Strategy;
+use baton_rollout::fleet::rollout::Rollout;
+use baton_rollout::slot::Slot;
 
 use super::Judge;
 use crate::engine::event::Host;

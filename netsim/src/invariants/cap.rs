@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::Standing;
-use baton_protocol::fleet::permit::{Permit, Purpose};
-use baton_protocol::id::NodeId;
+use baton_base::id::NodeId;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::group::Standing;
+use baton_rollout::fleet::permit::{Permit, Purpose};
 
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;

@@ -5,10 +5,10 @@
 //!
 //! Only the committed command is checked. A request alone closes nothing, and excuses nothing.
 
-use baton_protocol::fleet::command::{CloseProof, Command};
-use baton_protocol::fleet::departure::Departure;
-use baton_protocol::fleet::permit::Permit;
-use baton_protocol::fleet::signed_command::VerifiedCommand;
+use baton_rollout::fleet::command::{CloseProof, Command};
+use baton_rollout::fleet::departure::Departure;
+use baton_rollout::fleet::permit::Permit;
+use baton_rollout::fleet::signed_command::VerifiedCommand;
 
 use super::Judge;
 use super::log::Committed;

@@ -3,10 +3,10 @@
 
 use core::time::Duration;
 
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::permit::{Permit, PermitKind};
-use baton_protocol::id::LogIndex;
-use baton_protocol::time::Instant;
+use baton_base::id::LogIndex;
+use baton_base::time::Instant;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::permit::{Permit, PermitKind};
 
 use super::way_back::goes_back;
 use crate::engine::world::World;

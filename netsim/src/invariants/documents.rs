@@ -1,8 +1,8 @@
 //! Rules Ports and Leaving: a slot changes its port, and a server that counts leaves its group, only while it serves nobody.
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::Command;
-use baton_protocol::slot::Slot;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::slot::Slot;
 
 use super::Judge;
 use crate::engine::event::Host;

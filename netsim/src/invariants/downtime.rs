@@ -1,7 +1,7 @@
 //! Rule Downtime: a deployment restarts the last server of a group only with a person's consent.
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::permit::{Permit, PermitKind};
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::permit::{Permit, PermitKind};
 
 use super::way_back::goes_back;
 use crate::run::mesh::group;

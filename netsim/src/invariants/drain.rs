@@ -5,10 +5,10 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::controller::{Balance, ServiceAction};
-use baton_protocol::baton_toml::service::OnTimeout;
-use baton_protocol::slot::Slot;
-use baton_protocol::time::Instant;
+use baton_base::time::Instant;
+use baton_rollout::agent::controller::{Balance, ServiceAction};
+use baton_rollout::slot::Slot;
+use baton_spec::service::OnTimeout;
 
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;

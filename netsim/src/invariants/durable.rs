@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::journal::{Journal, JournalStep};
-use baton_protocol::codec;
-use baton_protocol::consensus::{Kept, VoterMessage, VoterPromise};
-use baton_protocol::disk::Key;
-use baton_protocol::fleet::command::Command;
-use baton_protocol::fleet::permit::Permit;
-use baton_protocol::id::{GroupName, Incarnation, LogIndex, PermitId, ReleaseId, Term, VoterId};
+use baton_base::codec;
+use baton_base::disk::Key;
+use baton_base::id::{GroupName, Incarnation, LogIndex, PermitId, ReleaseId, Term, VoterId};
+use baton_mesh::consensus::{Kept, VoterMessage, VoterPromise};
 use baton_protocol::wire::Message;
+use baton_rollout::agent::journal::{Journal, JournalStep};
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::permit::Permit;
 
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;

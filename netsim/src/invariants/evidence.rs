@@ -9,11 +9,11 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::permit::{Permit, PermitKind, PermitPhase};
-use baton_protocol::id::NodeId;
-use baton_protocol::limits::EVIDENCE_AGE_MAX;
-use baton_protocol::time::Instant;
+use baton_base::id::NodeId;
+use baton_base::limits::EVIDENCE_AGE_MAX;
+use baton_base::time::Instant;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::permit::{Permit, PermitKind, PermitPhase};
 
 use super::Judge;
 use super::cap::takes_place;

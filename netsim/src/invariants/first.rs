@@ -1,7 +1,7 @@
 //! Rule First alone: no server follows the first one of a rollout before that one has proved ready on the release.
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::Standing;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::group::Standing;
 
 use crate::run::mesh::group;
 

@@ -1,8 +1,8 @@
 //! Rule Follow: followers roll a push out once, never over a later one, and not before the group that goes first runs it.
 //! `run::source` checks that the latest push gets its rollout.
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::time::Instant;
+use baton_base::time::Instant;
+use baton_rollout::fleet::Fleet;
 
 use crate::host::follower::FOLLOWER;
 use crate::run::mesh::group;

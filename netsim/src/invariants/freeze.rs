@@ -2,8 +2,8 @@
 
 use core::ops::Range;
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::time::UnixTime;
+use baton_base::time::UnixTime;
+use baton_rollout::fleet::Fleet;
 
 use crate::run::mesh::{EPOCH, group};
 

@@ -1,9 +1,9 @@
 //! Rule Gates: a rollout goes on to the next stage only if a server has measured after the soak that the release passes, or a
 //! person orders it.
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::gate::GatedStage;
-use baton_protocol::time::Instant;
+use baton_base::time::Instant;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::gate::GatedStage;
 
 use super::Judge;
 use crate::run::mesh::group;

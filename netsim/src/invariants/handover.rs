@@ -3,10 +3,10 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::controller::{Balance, ServiceAction};
-use baton_protocol::id::ReleaseId;
-use baton_protocol::slot::Slot;
-use baton_protocol::time::Instant;
+use baton_base::id::ReleaseId;
+use baton_base::time::Instant;
+use baton_rollout::agent::controller::{Balance, ServiceAction};
+use baton_rollout::slot::Slot;
 
 use super::Judge;
 use crate::engine::event::Host;

@@ -3,8 +3,8 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use baton_protocol::id::NodeId;
-use baton_protocol::time::Instant;
+use baton_base::id::NodeId;
+use baton_base::time::Instant;
 
 use super::{Judge, cap};
 use crate::engine::event::Host;

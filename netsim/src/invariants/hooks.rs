@@ -1,8 +1,8 @@
 //! Rules Drain and Closing for services with hooks: a service stops only after one hook has taken it out of use, and its
 //! holder claims success only after the other has put it back.
 
-use baton_protocol::agent::controller::{ServiceAction, TrafficHook};
-use baton_protocol::fleet::command::CloseProof;
+use baton_rollout::agent::controller::{ServiceAction, TrafficHook};
+use baton_rollout::fleet::command::CloseProof;
 
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;

@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::job::{Job, RunId, RunResult};
-use baton_protocol::fleet::task::TaskOutcome;
-use baton_protocol::monitor::event::EventKind;
-use baton_protocol::monitor::observer::Observer;
-use baton_protocol::time::UnixTime;
+use baton_base::time::UnixTime;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::job::{Job, RunId, RunResult};
+use baton_rollout::fleet::task::TaskOutcome;
+use baton_rollout::monitor::event::EventKind;
+use baton_rollout::monitor::observer::Observer;
 
 use super::Judge;
 use crate::engine::event::Host;

@@ -2,12 +2,12 @@
 
 use core::time::Duration;
 
-use baton_protocol::disk::{Batch, Key};
-use baton_protocol::fleet::signed_command::VerifiedCommand;
-use baton_protocol::level::Level;
-use baton_protocol::limits::EVIDENCE_AGE_MAX;
-use baton_protocol::time::Instant;
+use baton_base::disk::{Batch, Key};
+use baton_base::level::Level;
+use baton_base::limits::EVIDENCE_AGE_MAX;
+use baton_base::time::Instant;
 use baton_protocol::wire::Message;
+use baton_rollout::fleet::signed_command::VerifiedCommand;
 
 use super::Judge;
 use crate::engine::event::Host;

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use baton_protocol::codec;
-use baton_protocol::consensus::{CommittedEntry, LogEntry};
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::Command;
-use baton_protocol::fleet::job::RunId;
-use baton_protocol::fleet::permit::{Permit, PermitPhase};
-use baton_protocol::fleet::signed_command::VerifiedCommand;
-use baton_protocol::id::{LogIndex, NodeId};
+use baton_base::codec;
+use baton_base::id::{LogIndex, NodeId};
+use baton_base::time::Instant;
+use baton_mesh::consensus::{CommittedEntry, LogEntry};
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::job::RunId;
+use baton_rollout::fleet::permit::{Permit, PermitPhase};
+use baton_rollout::fleet::signed_command::VerifiedCommand;
 
 use super::{
     Judge, assets, cap, closing, evidence, first, freeze, maintenance, operators, site, way_back,

@@ -1,12 +1,12 @@
 //! Rule Closing, for maintenance: from the start of the work until it is over, nobody is sent to the server, whatever
 //! happens to its daemon.
 
-use baton_protocol::agent::controller::{Balance, ServiceAction};
-use baton_protocol::fleet::command::Command;
-use baton_protocol::fleet::maintenance::WorkState;
-use baton_protocol::fleet::signed_command::VerifiedCommand;
-use baton_protocol::fleet::{Applied, Fleet};
-use baton_protocol::id::PermitId;
+use baton_base::id::PermitId;
+use baton_rollout::agent::controller::{Balance, ServiceAction};
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::maintenance::WorkState;
+use baton_rollout::fleet::signed_command::VerifiedCommand;
+use baton_rollout::fleet::{Applied, Fleet};
 
 use super::Judge;
 use crate::engine::event::Host;

@@ -52,20 +52,20 @@ mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::agent::controller::ServiceAction;
-use baton_protocol::agent::journal::Journal;
-use baton_protocol::codec;
-use baton_protocol::consensus::Voter;
-use baton_protocol::disk::{Batch, Key};
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::Command;
-use baton_protocol::fleet::signed_command::Statement;
-use baton_protocol::id::{Incarnation, LogIndex, NodeId, Nonce, PermitId, ReleaseId};
-use baton_protocol::level::Level;
+use baton_base::codec;
+use baton_base::disk::{Batch, Key};
+use baton_base::id::{Incarnation, LogIndex, NodeId, Nonce, PermitId, ReleaseId};
+use baton_base::level::Level;
+use baton_base::time::Instant;
+use baton_mesh::consensus::Voter;
 use baton_protocol::node::{Answer, Failure, Node, Operation};
-use baton_protocol::slot::Slot;
-use baton_protocol::time::Instant;
 use baton_protocol::wire::Message;
+use baton_rollout::agent::controller::ServiceAction;
+use baton_rollout::agent::journal::Journal;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::signed_command::Statement;
+use baton_rollout::slot::Slot;
 
 use crate::engine::event::Host;
 use crate::faults::triggered_actions::Moment;
@@ -456,9 +456,9 @@ fn telling(frame: &[u8]) -> Option<Message> {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::fleet::command::Candidate;
-    use baton_protocol::fleet::signed_command::{Author, SignedCommand};
-    use baton_protocol::rng::Rng;
+    use baton_base::rng::Rng;
+    use baton_rollout::fleet::command::Candidate;
+    use baton_rollout::fleet::signed_command::{Author, SignedCommand};
 
     use super::*;
     use crate::run::mesh::{Mesh, Voters};

@@ -1,7 +1,7 @@
 //! Property: no order takes effect that no operator has signed.
 
-use baton_protocol::fleet::Applied;
-use baton_protocol::fleet::signed_command::VerifiedCommand;
+use baton_rollout::fleet::Applied;
+use baton_rollout::fleet::signed_command::VerifiedCommand;
 
 /// Checks a command that was applied.
 pub(super) fn check(verified: &VerifiedCommand, applied: &Applied) -> Result<(), String> {

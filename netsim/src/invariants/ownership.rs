@@ -1,9 +1,9 @@
 //! Rule Own work: a key that may only deploy steers its own rollouts, and passes nothing but an awaited approval.
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::{Command, Order};
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::fleet::signed_command::VerifiedCommand;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::{Command, Order};
+use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::fleet::signed_command::VerifiedCommand;
 
 /// Checks the change that a command has made.
 pub(super) fn check(

@@ -1,6 +1,6 @@
 //! Rule Port: no service asks for users while another program answers at its port.
 
-use baton_protocol::agent::controller::{Balance, ServiceAction};
+use baton_rollout::agent::controller::{Balance, ServiceAction};
 
 use crate::engine::event::Host;
 use crate::host::service::{Port, Service};

@@ -1,7 +1,7 @@
 //! Rule Portions: a server stores chunks without a release only for a publisher, and within its quota.
 
-use baton_protocol::artifact::portion::{Portion, QUOTA_BYTES};
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_release::portion::{Portion, QUOTA_BYTES};
 
 use crate::engine::event::Host;
 

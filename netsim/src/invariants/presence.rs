@@ -4,14 +4,14 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::controller::{Balance, ServiceAction};
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::Standing;
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::id::NodeId;
-use baton_protocol::level::Level;
-use baton_protocol::slot::Slot;
-use baton_protocol::time::Instant;
+use baton_base::id::NodeId;
+use baton_base::level::Level;
+use baton_base::time::Instant;
+use baton_rollout::agent::controller::{Balance, ServiceAction};
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::group::Standing;
+use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::slot::Slot;
 
 use super::Judge;
 use super::log::Committed;

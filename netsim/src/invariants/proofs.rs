@@ -5,9 +5,9 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use baton_protocol::fleet::command::CloseProof;
-use baton_protocol::id::{Incarnation, NodeId, PermitId};
-use baton_protocol::time::Instant;
+use baton_base::id::{Incarnation, NodeId, PermitId};
+use baton_base::time::Instant;
+use baton_rollout::fleet::command::CloseProof;
 
 use super::Judge;
 use super::cap::takes_place;

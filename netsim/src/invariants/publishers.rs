@@ -1,6 +1,6 @@
 //! Rule Trust: no server registers, fetches or starts a release that no publisher has signed.
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 use baton_protocol::node::Node;
 
 use crate::engine::event::Host;

@@ -1,9 +1,9 @@
 //! Rule Repetition: an order that is given again neither reverses nor doubles the rollout under way.
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::{Command, Order};
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::level::Level;
+use baton_base::level::Level;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::{Command, Order};
+use baton_rollout::fleet::rollout::RolloutPhase;
 
 use crate::run::mesh::group;
 

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::consensus::VoterRole;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::id::{NodeId, Term, VoterId};
+use baton_base::id::{NodeId, Term, VoterId};
+use baton_mesh::consensus::VoterRole;
 use baton_protocol::node::Node;
+use baton_rollout::fleet::Fleet;
 
 use crate::engine::event::Host;
 

@@ -1,10 +1,10 @@
 //! Rules Settings and Secrets: failed settings do not stay, and only servers that an operator has admitted can read a variable.
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::Command;
-use baton_protocol::fleet::settings::SettingsCommand;
-use baton_protocol::fleet::signed_command::VerifiedCommand;
 use baton_protocol::node::settings::Offer;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::settings::SettingsCommand;
+use baton_rollout::fleet::signed_command::VerifiedCommand;
 
 use super::Judge;
 use crate::engine::event::Host;

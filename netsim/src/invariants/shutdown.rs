@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::shutdown::REASON;
+use baton_rollout::agent::shutdown::REASON;
 
 use super::Judge;
 use crate::engine::event::Host;

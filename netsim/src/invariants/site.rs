@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use baton_protocol::agent::controller::{Balance, ServiceAction};
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::permit::Permit;
-use baton_protocol::fleet::task::{Task, TaskOutcome};
-use baton_protocol::id::{NodeId, PermitId, ReleaseId};
+use baton_base::id::{NodeId, PermitId, ReleaseId};
+use baton_rollout::agent::controller::{Balance, ServiceAction};
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::permit::Permit;
+use baton_rollout::fleet::task::{Task, TaskOutcome};
 
 use super::Judge;
 use crate::engine::event::Host;

@@ -6,11 +6,11 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::agent::controller::ServiceAction;
-use baton_protocol::fleet::command::Command;
-use baton_protocol::fleet::permit::Permit;
-use baton_protocol::id::{Incarnation, NodeId, Nonce, PermitId};
-use baton_protocol::time::Instant;
+use baton_base::id::{Incarnation, NodeId, Nonce, PermitId};
+use baton_base::time::Instant;
+use baton_rollout::agent::controller::ServiceAction;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::permit::Permit;
 
 use super::Judge;
 use crate::engine::event::Host;

@@ -3,14 +3,14 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::controller::{Balance, ServiceAction};
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::{Command, Decision, Verdict};
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::rollout::Rollout;
-use baton_protocol::fleet::switch::SwitchStep;
-use baton_protocol::limits::EVIDENCE_AGE_MAX;
-use baton_protocol::slot::Slot;
+use baton_base::limits::EVIDENCE_AGE_MAX;
+use baton_rollout::agent::controller::{Balance, ServiceAction};
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::{Command, Decision, Verdict};
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::rollout::Rollout;
+use baton_rollout::fleet::switch::SwitchStep;
+use baton_rollout::slot::Slot;
 
 use super::Judge;
 use super::log::Committed;

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::baton_toml::task::TaskTime;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::{CloseProof, Command};
-use baton_protocol::fleet::permit::Permit;
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::fleet::task::{Task, TaskOutcome, TaskRun};
-use baton_protocol::id::{PermitId, ReleaseId, RolloutId, TaskName};
+use baton_base::id::{PermitId, ReleaseId, RolloutId, TaskName};
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::{CloseProof, Command};
+use baton_rollout::fleet::permit::Permit;
+use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::fleet::task::{Task, TaskOutcome, TaskRun};
+use baton_spec::task::TaskTime;
 
 use super::Judge;
 use crate::engine::event::Host;

@@ -5,14 +5,14 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use baton_protocol::agent::controller::{Balance, ServiceAction};
-use baton_protocol::fleet::findings::GuardResult;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::policy::OnFailure;
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::id::{NodeId, RolloutId};
-use baton_protocol::level::Level;
-use baton_protocol::time::Instant;
+use baton_base::id::{NodeId, RolloutId};
+use baton_base::level::Level;
+use baton_base::time::Instant;
+use baton_rollout::agent::controller::{Balance, ServiceAction};
+use baton_rollout::fleet::findings::GuardResult;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::policy::OnFailure;
+use baton_rollout::fleet::rollout::RolloutPhase;
 
 use super::way_back;
 use crate::engine::event::Host;

@@ -1,7 +1,7 @@
 //! Rule Warm-up: on a shared socket, the old instance does not leave while it is the only one that answers the probes.
 
-use baton_protocol::agent::controller::ServiceAction;
-use baton_protocol::slot::Slot;
+use baton_rollout::agent::controller::ServiceAction;
+use baton_rollout::slot::Slot;
 
 use crate::engine::event::Host;
 use crate::host::shared_socket::SocketStart;

@@ -1,8 +1,8 @@
 //! Rule Watch: a new release is not done before it has been watched for as long as its group asks.
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::time::Instant;
+use baton_base::time::Instant;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::rollout::RolloutPhase;
 
 use crate::run::mesh::group;
 

@@ -4,16 +4,16 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::findings::GuardResult;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::health::AlarmKind;
-use baton_protocol::fleet::permit::Permit;
-use baton_protocol::fleet::rollout::{Rollout, RolloutPhase};
-use baton_protocol::fleet::task::TaskOutcome;
-use baton_protocol::id::{NodeId, ReleaseId};
-use baton_protocol::level::Level;
-use baton_protocol::time::Instant;
+use baton_base::id::{NodeId, ReleaseId};
+use baton_base::level::Level;
+use baton_base::time::Instant;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::findings::GuardResult;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::health::AlarmKind;
+use baton_rollout::fleet::permit::Permit;
+use baton_rollout::fleet::rollout::{Rollout, RolloutPhase};
+use baton_rollout::fleet::task::TaskOutcome;
 
 use super::Judge;
 use crate::engine::world::World;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use baton_protocol::fleet::permit::Permit;
-use baton_protocol::fleet::zones::Zones;
-use baton_protocol::id::NodeId;
+use baton_base::id::NodeId;
+use baton_rollout::fleet::permit::Permit;
+use baton_rollout::fleet::zones::Zones;
 
 use super::Judge;
 use crate::host::simulated_host::SimulatedHost;
@@ -37,7 +37,7 @@ pub(super) fn check(
         super::site::service_permit(fleet, node).is_some_and(|it| {
             judge.moved.contains(&it.id)
                 && it.step().is_none_or(|step| {
-                    step.kind == baton_protocol::fleet::permit::PermitKind::Restart
+                    step.kind == baton_rollout::fleet::permit::PermitKind::Restart
                 })
         }) && judge.down_since.contains_key(&node)
     };

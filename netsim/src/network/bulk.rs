@@ -5,8 +5,8 @@ use core::cmp::Reverse;
 use core::time::Duration;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
-use baton_protocol::swarm::ObjectId;
-use baton_protocol::time::Instant;
+use baton_base::time::Instant;
+use baton_mesh::swarm::ObjectId;
 
 use crate::engine::event::Host;
 use crate::network::link::ConnId;

@@ -3,8 +3,8 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
-use baton_protocol::rng::Rng;
-use baton_protocol::time::Instant;
+use baton_base::rng::Rng;
+use baton_base::time::Instant;
 
 use crate::engine::event::Host;
 

@@ -2,12 +2,12 @@
 
 use core::time::Duration;
 
-use baton_protocol::agent::releases::StoreEvent;
-use baton_protocol::id::NodeId;
-use baton_protocol::membership::{Address, ConnectionEvent};
-use baton_protocol::mutant::{self, Mutant};
+use baton_base::id::NodeId;
+use baton_base::mutant::{self, Mutant};
+use baton_mesh::membership::{Address, ConnectionEvent};
+use baton_mesh::swarm::{ObjectId, Part, TransferEvent};
 use baton_protocol::node::Input;
-use baton_protocol::swarm::{ObjectId, Part, TransferEvent};
+use baton_rollout::agent::releases::StoreEvent;
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};

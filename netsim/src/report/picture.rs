@@ -4,7 +4,7 @@ use core::fmt::Write as _;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 
 use crate::report::timeline::{Daemon, Held, Span, Stand, Timeline};
 

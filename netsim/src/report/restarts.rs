@@ -3,9 +3,9 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::id::PermitId;
-use baton_protocol::time::Instant;
+use baton_base::id::PermitId;
+use baton_base::time::Instant;
+use baton_rollout::fleet::Fleet;
 
 /// Times of a closed permit, in virtual time from the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

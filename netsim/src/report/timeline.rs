@@ -3,9 +3,9 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use baton_protocol::fleet::permit::Permit;
-use baton_protocol::id::ReleaseId;
-use baton_protocol::time::Instant;
+use baton_base::id::ReleaseId;
+use baton_base::time::Instant;
+use baton_rollout::fleet::permit::Permit;
 
 use crate::engine::event::Host;
 use crate::engine::world::World;

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use baton_protocol::time::Instant;
+use baton_base::time::Instant;
 
 /// Lines kept for a failure to choose from.
 const KEPT: usize = 4000;

@@ -2,12 +2,12 @@
 
 use core::time::Duration;
 
-use baton_protocol::fleet::document::Document;
-use baton_protocol::fleet::document::ports::of_slots;
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::id::NodeName;
+use baton_base::id::NodeName;
 use baton_protocol::node::Operation;
-use baton_protocol::slot::{SideBySide, Slot};
+use baton_rollout::fleet::document::Document;
+use baton_rollout::fleet::document::ports::of_slots;
+use baton_rollout::fleet::group::Ports;
+use baton_rollout::slot::{SideBySide, Slot};
 
 use super::mesh::group;
 use super::operators::ask;

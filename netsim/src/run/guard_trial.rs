@@ -1,6 +1,6 @@
 //! Rollouts that measure the error guard: how often it blames a good release, and which rise of errors it notices.
 
-use baton_protocol::rng::Rng;
+use baton_base::rng::Rng;
 
 use crate::invariants::users::PAUSED;
 use crate::run::seed::{Failure, Options, run};

@@ -2,10 +2,10 @@
 
 use core::time::Duration;
 
-use baton_protocol::fleet::maintenance::WorkState;
-use baton_protocol::id::{MaintenanceId, NodeId, PermitId};
-use baton_protocol::level::Level;
+use baton_base::id::{MaintenanceId, NodeId, PermitId};
+use baton_base::level::Level;
 use baton_protocol::node::Operation;
+use baton_rollout::fleet::maintenance::WorkState;
 
 use crate::engine::world::World;
 use crate::run::operators::ask;

@@ -3,26 +3,27 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::releases::Contents;
-use baton_protocol::artifact::header::SignHeader as _;
-use baton_protocol::artifact::header::{ChunkRef, Header};
-use baton_protocol::artifact::origin::Origin;
-use baton_protocol::baton_toml::job::JobTitle;
-use baton_protocol::baton_toml::service::{Drain, OnTimeout, Probe, Readiness, Run, ServiceSpec};
-use baton_protocol::baton_toml::task::TaskTitle;
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::id::{
+use baton_base::id::{
     BootId, ChunkHash, GateName, GroupName, LogIndex, MeshId, MeshName, NodeId, Sequence, Version,
 };
-use baton_protocol::membership::Address;
+use baton_base::rng::Rng;
+use baton_base::time::UnixTime;
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::membership::Address;
+use baton_mesh::swarm::Bandwidth;
+use baton_mesh::trust::certificate::{MemberRole, ServerRights};
+use baton_mesh::trust::credential::{Permission, Rights, Scope, Signer};
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
 use baton_protocol::node::NodeConfig;
-use baton_protocol::rng::Rng;
-use baton_protocol::swarm::Bandwidth;
-use baton_protocol::time::UnixTime;
-use baton_protocol::trust::certificate::{MemberRole, ServerRights};
-use baton_protocol::trust::credential::{Permission, Rights, Scope, Signer};
-use baton_protocol::trust::key::SecretKey;
-use baton_protocol::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
+use baton_release::header::Header;
+use baton_release::header::SignHeader as _;
+use baton_release::origin::Origin;
+use baton_rollout::agent::releases::Contents;
+use baton_rollout::fleet::group::Ports;
+use baton_spec::job::JobTitle;
+use baton_spec::service::{Drain, OnTimeout, Probe, Readiness, Run, ServiceSpec};
+use baton_spec::task::TaskTitle;
 
 use crate::engine::event::Host;
 use crate::host::store::{Made, ReleaseBehavior};

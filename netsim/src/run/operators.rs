@@ -4,14 +4,14 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use baton_protocol::fleet::command::{Direction, Order};
-use baton_protocol::fleet::group::Standing;
-use baton_protocol::fleet::permit::{Permit, RolloutStep};
-use baton_protocol::fleet::policy::{Cap, PolicyChange, Strategy};
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::fleet::way_back::RollbackLimits;
-use baton_protocol::id::{NodeId, NodeName, ReleaseId, RolloutId};
+use baton_base::id::{NodeId, NodeName, ReleaseId, RolloutId};
 use baton_protocol::node::Operation;
+use baton_rollout::fleet::command::{Direction, Order};
+use baton_rollout::fleet::group::Standing;
+use baton_rollout::fleet::permit::{Permit, RolloutStep};
+use baton_rollout::fleet::policy::{Cap, PolicyChange, Strategy};
+use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::fleet::way_back::RollbackLimits;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use baton_protocol::id::RequestId;
+use baton_base::id::RequestId;
 use baton_protocol::node::{Answer, Failure, Input, Operation};
 
 use crate::engine::event::{Event, Host};

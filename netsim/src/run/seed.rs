@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use baton_protocol::level::Level;
-use baton_protocol::mutant::{self, Mutant};
-use baton_protocol::rng::Rng;
+use baton_base::level::Level;
+use baton_base::mutant::{self, Mutant};
+use baton_base::rng::Rng;
 
 use crate::engine::event::Event;
 use crate::engine::world::{World, panic_text};

@@ -3,16 +3,16 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use baton_protocol::fleet::settings::edit::Edit;
-use baton_protocol::fleet::settings::keys::Secret;
-use baton_protocol::fleet::settings::lines::Lines;
-use baton_protocol::fleet::settings::newcomers::{Parity, ParityReport};
-use baton_protocol::fleet::settings::revision::Activation;
+use baton_mesh::trust::certificate::ServerRights;
+use baton_mesh::trust::credential::Scope;
+use baton_mesh::trust::key::SecretKey;
 use baton_protocol::node::Operation;
 use baton_protocol::node::settings::OpenRevision;
-use baton_protocol::trust::certificate::ServerRights;
-use baton_protocol::trust::credential::Scope;
-use baton_protocol::trust::key::SecretKey;
+use baton_rollout::fleet::settings::edit::Edit;
+use baton_rollout::fleet::settings::keys::Secret;
+use baton_rollout::fleet::settings::lines::Lines;
+use baton_rollout::fleet::settings::newcomers::{Parity, ParityReport};
+use baton_rollout::fleet::settings::revision::Activation;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::canary::Weight;
-use baton_protocol::fleet::group::Standing;
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::level::Level;
+use baton_base::level::Level;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::canary::Weight;
+use baton_rollout::fleet::group::Standing;
+use baton_rollout::fleet::rollout::RolloutPhase;
 
 use crate::engine::event::Host;
 use crate::engine::world::World;

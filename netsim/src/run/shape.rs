@@ -2,13 +2,13 @@
 
 use core::time::Duration;
 
-use baton_protocol::fleet::policy::{Cap, PolicyChange, Strategy};
-use baton_protocol::level::Level;
-use baton_protocol::limits::LOG_TAIL_ENTRIES;
-use baton_protocol::rng::Rng;
-use baton_protocol::slot::SideBySide;
-use baton_protocol::swarm::Pace;
-use baton_protocol::time::Instant;
+use baton_base::level::Level;
+use baton_base::limits::LOG_TAIL_ENTRIES;
+use baton_base::rng::Rng;
+use baton_base::time::Instant;
+use baton_mesh::swarm::Pace;
+use baton_rollout::fleet::policy::{Cap, PolicyChange, Strategy};
+use baton_rollout::slot::SideBySide;
 
 use crate::engine::event::Host;
 use crate::host::balancer::Traits;

@@ -2,13 +2,13 @@
 
 use core::time::Duration;
 
-use baton_protocol::baton_toml::task::{TaskTime, TaskTitle};
-use baton_protocol::fleet::command::{Direction, Order};
-use baton_protocol::fleet::policy::PolicyChange;
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_base::time::Instant;
 use baton_protocol::node::Operation;
-use baton_protocol::time::Instant;
+use baton_rollout::fleet::command::{Direction, Order};
+use baton_rollout::fleet::policy::PolicyChange;
+use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_spec::task::{TaskTime, TaskTitle};
 
 use crate::engine::world::World;
 use crate::host::store::ReleaseBehavior;

@@ -2,9 +2,9 @@
 
 use core::time::Duration;
 
-use baton_protocol::follow::{PastRollout, Phase, Target};
-use baton_protocol::id::RolloutId;
-use baton_protocol::time::Instant;
+use baton_base::id::RolloutId;
+use baton_base::time::Instant;
+use baton_rollout::follow::{PastRollout, Phase, Target};
 use serde::Deserialize;
 
 use crate::engine::world::World;

@@ -4,15 +4,15 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::baton_toml::task::{TaskTime, TaskTitle};
-use baton_protocol::fleet::command::Order;
-use baton_protocol::fleet::policy::Strategy;
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::id::{PermitId, ReleaseId, RolloutId};
+use baton_base::id::{PermitId, ReleaseId, RolloutId};
+use baton_base::rng::Rng;
+use baton_base::time::Instant;
 use baton_protocol::node::Operation;
-use baton_protocol::rng::Rng;
-use baton_protocol::time::Instant;
+use baton_release::header::ReadHeader as _;
+use baton_rollout::fleet::command::Order;
+use baton_rollout::fleet::policy::Strategy;
+use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_spec::task::{TaskTime, TaskTitle};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -6,11 +6,11 @@ use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::baton_toml::service::OnTimeout;
-use baton_protocol::fleet::policy::{Cap, PolicyChange, Strategy};
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::level::Level;
-use baton_protocol::slot::SideBySide;
+use baton_base::level::Level;
+use baton_rollout::fleet::policy::{Cap, PolicyChange, Strategy};
+use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::slot::SideBySide;
+use baton_spec::service::OnTimeout;
 use serde::Deserialize;
 
 use crate::engine::event::Host;

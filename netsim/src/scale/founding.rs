@@ -3,21 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use baton_protocol::agent::journal::Journal;
-use baton_protocol::codec;
-use baton_protocol::consensus::{self, Voter};
-use baton_protocol::disk::{Batch, Key, Value};
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::{
-    Candidate, Command, Decision, Direction, NewRollout, Verdict,
-};
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::fleet::signed_command::{LogCommand, SignedCommand};
-use baton_protocol::id::{LogIndex, RolloutId, VoterId};
-use baton_protocol::machine::Machine as _;
+use baton_base::codec;
+use baton_base::disk::{Batch, Key, Value};
+use baton_base::id::{LogIndex, RolloutId, VoterId};
+use baton_base::machine::Machine as _;
+use baton_base::time::{Instant, UnixTime};
+use baton_mesh::consensus::{self, Voter};
 use baton_protocol::node::NodeConfig;
 use baton_protocol::state::ReplicatedState;
-use baton_protocol::time::{Instant, UnixTime};
+use baton_rollout::agent::journal::Journal;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::{Candidate, Command, Decision, Direction, NewRollout, Verdict};
+use baton_rollout::fleet::group::Ports;
+use baton_rollout::fleet::signed_command::{LogCommand, SignedCommand};
 
 use crate::host::store::Made;
 use crate::run::mesh::{EPOCH, group, mesh_name};
@@ -173,7 +171,7 @@ impl Scribe {
         self.voter.handle(self.now, consensus::Input::Persisted(batch.token));
     }
 
-    fn generation(&self) -> baton_protocol::id::Generation {
+    fn generation(&self) -> baton_base::id::Generation {
         self.fleet.groups().get(&group()).map(|it| it.generation).unwrap_or_default()
     }
 

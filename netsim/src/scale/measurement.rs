@@ -7,14 +7,14 @@
 
 use core::time::Duration;
 
-use baton_protocol::coordinator::voters::wanted;
-use baton_protocol::fleet::policy::Cap;
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_base::rng::Rng;
+use baton_base::time::Instant;
+use baton_mesh::swarm::Pace;
 use baton_protocol::node::{Node, Operation};
-use baton_protocol::rng::Rng;
-use baton_protocol::swarm::Pace;
-use baton_protocol::time::Instant;
+use baton_rollout::coordinator::voters::wanted;
+use baton_rollout::fleet::policy::Cap;
+use baton_rollout::fleet::rollout::RolloutPhase;
 use serde::Serialize;
 
 use crate::engine::event::{Event, Host};

@@ -7,9 +7,9 @@
 use core::time::Duration;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use baton_protocol::machine::Machine as _;
+use baton_base::machine::Machine as _;
+use baton_base::time::Instant;
 use baton_protocol::node::{Input, Output};
-use baton_protocol::time::Instant;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::{World, panic_text};

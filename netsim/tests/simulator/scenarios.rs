@@ -3,8 +3,8 @@
 use core::time::Duration;
 use std::path::{Path, PathBuf};
 
+use baton_base::mutant::Mutant;
 use baton_netsim::{Options, Story, Summary, options_for, run};
-use baton_protocol::mutant::Mutant;
 
 /// Number of seeds with which each scenario runs.
 const SEEDS: u64 = 3;

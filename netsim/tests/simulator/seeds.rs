@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
+use baton_base::mutant::Mutant;
 use baton_netsim::{GuardTrial, MUTANTS, Options, Restart, Summary, TrialEnd, options_for, run};
-use baton_protocol::mutant::Mutant;
 
 /// Number of seeds with faults that must hold: a minute on two cores. `netsim explore` runs more of them. A debug build
 /// is about ten times slower.

@@ -1,7 +1,7 @@
 //! Messages between a build job and the command that has submitted it. Both are baton, so scripts cannot rely on them.
 
-use baton_protocol::artifact::header::SignedHeader;
-use baton_protocol::id::{ChunkHash, NodeId, ServiceName, Version};
+use baton_base::id::{ChunkHash, NodeId, ServiceName, Version};
+use baton_mesh::signed_header::SignedHeader;
 use data_encoding::BASE64;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ impl BuildMessage {
     }
 }
 
-/// Body of a [`BuildCall`](baton_protocol::fleet::build_call::BuildCall). Each can be repeated.
+/// Body of a [`BuildCall`](baton_rollout::fleet::build_call::BuildCall). Each can be repeated.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Step {
     /// Asks which of these chunks are missing.

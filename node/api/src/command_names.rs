@@ -31,7 +31,7 @@ pub fn with_todays_names(text: impl ToString) -> String {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::fleet::event::Refusal;
+    use baton_rollout::fleet::event::Refusal;
 
     use super::*;
 

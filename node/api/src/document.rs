@@ -1,6 +1,6 @@
 //! Request and answer about the document of a group.
 
-use baton_protocol::fleet::document::Document;
+use baton_rollout::fleet::document::Document;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

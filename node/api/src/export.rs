@@ -1,8 +1,8 @@
 //! Mesh at one moment, as an archive keeps it.
 
-use baton_protocol::codec;
+use baton_base::codec;
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
 use data_encoding::BASE64;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -2,8 +2,8 @@
 
 use std::fmt::{self, Display};
 
-use baton_protocol::limits::REASON_BYTES_MAX;
-use baton_protocol::text::shorten;
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::text::shorten;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Requests as programs for commit 7cfe56c send them. The description of the API has only the present forms.
 
-use baton_protocol::fleet::command::Direction;
-use baton_protocol::fleet::policy::PolicyChange;
+use baton_rollout::fleet::command::Direction;
+use baton_rollout::fleet::policy::PolicyChange;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

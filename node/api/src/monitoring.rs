@@ -3,8 +3,8 @@
 use std::fmt;
 use std::net::SocketAddr;
 
-use baton_protocol::monitor::event::Event;
-use baton_protocol::time::UnixTime;
+use baton_base::time::UnixTime;
+use baton_rollout::monitor::event::Event;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

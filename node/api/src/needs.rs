@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::id::NodeName;
+use baton_base::id::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

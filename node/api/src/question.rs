@@ -1,9 +1,9 @@
 //! Questions of people that a node forwards to the leader, which alone knows all services.
 
-use baton_protocol::id::{GroupName, RolloutId};
-use baton_protocol::monitor::observer::Silence;
+use baton_base::id::{GroupName, RolloutId};
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
+use baton_rollout::monitor::observer::Silence;
 use serde::{Deserialize, Serialize};
 
 use super::view;

@@ -1,9 +1,9 @@
 //! Bodies of the calls from outside the mesh.
 
-use baton_protocol::artifact::header::SignedHeader;
-use baton_protocol::fleet::output_pass::OutputPass;
-use baton_protocol::id::{GroupName, NodeId, ReleaseId};
-use baton_protocol::swarm::Bitmap;
+use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::swarm::Bitmap;
+use baton_rollout::fleet::output_pass::OutputPass;
 use serde::{Deserialize, Serialize};
 
 use crate::output::OutputQuery;
@@ -39,7 +39,7 @@ pub struct DraftRequest {
 /// Order to sign.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Draft {
-    /// Encoded [`Statement`](baton_protocol::fleet::signed_command::Statement).
+    /// Encoded [`Statement`](baton_rollout::fleet::signed_command::Statement).
     pub statement: Vec<u8>,
     /// Header of the release that the order names, as its publisher has signed it.
     pub release: SignedHeader,

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use baton_protocol::artifact::build::BuildRecord;
-use baton_protocol::artifact::origin::Origin;
-use baton_protocol::fleet::command::{Direction, Order};
-use baton_protocol::fleet::maintenance::{MaintenanceKind, WorkState};
-use baton_protocol::fleet::policy::PolicyChange;
-use baton_protocol::id::{GroupName, MaintenanceId, NodeName, ServiceName, Version};
-use baton_protocol::trust::certificate::{ServerRights, SignedGrant};
-use baton_protocol::trust::credential::SignedCredential;
-use baton_protocol::trust::takeover::SignedTakeover;
+use baton_base::id::{GroupName, MaintenanceId, NodeName, ServiceName, Version};
+use baton_mesh::trust::certificate::{ServerRights, SignedGrant};
+use baton_mesh::trust::credential::SignedCredential;
+use baton_mesh::trust::takeover::SignedTakeover;
+use baton_release::build::BuildRecord;
+use baton_release::origin::Origin;
+use baton_rollout::fleet::command::{Direction, Order};
+use baton_rollout::fleet::maintenance::{MaintenanceKind, WorkState};
+use baton_rollout::fleet::policy::PolicyChange;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -292,7 +292,7 @@ pub struct After {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct SuspensionRequest {
     /// Kind of the suspension.
-    pub kind: baton_protocol::fleet::suspension::SuspensionKind,
+    pub kind: baton_rollout::fleet::suspension::SuspensionKind,
     /// Reason; without one, the suspension ends.
     pub reason: Option<String>,
     /// Person who acts.

@@ -6,9 +6,9 @@ use std::fmt::Display;
 use std::marker::PhantomData;
 use std::path::PathBuf;
 
-use baton_protocol::fleet::document::preview::Preview;
-use baton_protocol::fleet::signed_command::OutsideOrder;
-use baton_protocol::trust::certificate::Certificate;
+use baton_mesh::trust::certificate::Certificate;
+use baton_rollout::fleet::document::preview::Preview;
+use baton_rollout::fleet::signed_command::OutsideOrder;
 use hyper::Method;
 
 use super::build_job::{BuildMessage, BuilderView};

@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::artifact::build::EarlierBuild;
-use baton_protocol::artifact::header::Header;
-use baton_protocol::behind::Behind;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::document::site::SiteSettings;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::settings::definition::{Builder, Domains, GroupKind};
-use baton_protocol::fleet::settings::edit::Reach;
-use baton_protocol::fleet::settings::keys::Secret;
-use baton_protocol::fleet::settings::lines::{LinePart, Lines};
-use baton_protocol::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
+use baton_base::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
 use baton_protocol::node::Node;
-use baton_protocol::trust::release;
+use baton_release::build::EarlierBuild;
+use baton_release::header::Header;
+use baton_release::trust::release;
+use baton_rollout::behind::Behind;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::document::site::SiteSettings;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::settings::definition::{Builder, Domains, GroupKind};
+use baton_rollout::fleet::settings::edit::Reach;
+use baton_rollout::fleet::settings::keys::Secret;
+use baton_rollout::fleet::settings::lines::{LinePart, Lines};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use baton_protocol::id::Version;
+use baton_base::id::Version;
 
 /// Returns the time by the clock of this machine.
 pub fn since_1970() -> Duration {

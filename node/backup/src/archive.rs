@@ -5,10 +5,10 @@ use std::fs::File;
 use std::io::{self, BufWriter, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::codec;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::id::{MeshId, MeshName, ReleaseId};
+use baton_base::codec;
+use baton_base::id::{MeshId, MeshName, ReleaseId};
+use baton_release::header::ReadHeader as _;
+use baton_rollout::fleet::Fleet;
 use data_encoding::BASE64;
 use serde::Deserialize;
 

@@ -6,16 +6,16 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use baton_protocol::artifact::header::SignedHeader;
-use baton_protocol::baton_toml::service::Run;
-use baton_protocol::codec;
-use baton_protocol::consensus::LogEntry;
-use baton_protocol::disk::{Key, Write};
-use baton_protocol::first_format::{self, State};
-use baton_protocol::id::{MeshId, MeshName, NodeId};
-use baton_protocol::trust::credential::{Rights, Signer};
-use baton_protocol::trust::key::SecretKey;
-use baton_protocol::trust::token::Contacts;
+use baton_base::codec;
+use baton_base::disk::{Key, Write};
+use baton_base::id::{MeshId, MeshName, NodeId};
+use baton_mesh::consensus::LogEntry;
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::trust::credential::{Rights, Signer};
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::Contacts;
+use baton_rollout::first_format::{self, State};
+use baton_spec::service::Run;
 use data_encoding::HEXLOWER;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::agent::journal::{Journal, JournalStep};
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::codec;
-use baton_protocol::disk::Key;
-use baton_protocol::fleet::release::Release;
-use baton_protocol::id::{MeshId, ReleaseId};
-use baton_protocol::trust::credential::Signer;
-use baton_protocol::trust::release;
+use baton_base::codec;
+use baton_base::disk::Key;
+use baton_base::id::{MeshId, ReleaseId};
+use baton_mesh::trust::credential::Signer;
+use baton_release::header::ReadHeader as _;
+use baton_release::trust::release;
+use baton_rollout::agent::journal::{Journal, JournalStep};
+use baton_rollout::fleet::release::Release;
 
 use super::archive::Archive;
 use super::{INHERITED, SuccessionError, bequeath, failed, former_files, set_aside, unreadable};

@@ -13,8 +13,8 @@ pub mod import;
 
 use std::path::Path;
 
-use baton_protocol::codec;
-use baton_protocol::fleet::Fleet;
+use baton_base::codec;
+use baton_rollout::fleet::Fleet;
 
 use baton_files::access::Access;
 use baton_host::store;

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use baton_protocol::agent::balancer::Server;
-use baton_protocol::slot::ServerName;
+use baton_rollout::agent::balancer::Server;
+use baton_rollout::slot::ServerName;
 
 use super::{HaProxy, stats};
 

@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use baton_protocol::agent::visit::Site;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::agent::visit::Site;
 
 use crate::configuration::frontend;
 use crate::configuration::mandate::Mandate;

@@ -9,11 +9,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_protocol::agent::balancer::{AgentLink, BalancerStatus, Server};
-use baton_protocol::agent::listing::List;
-use baton_protocol::agent::visit::Site;
-use baton_protocol::id::GroupName;
-use baton_protocol::slot::ServerName;
+use baton_base::id::GroupName;
+use baton_rollout::agent::balancer::{AgentLink, BalancerStatus, Server};
+use baton_rollout::agent::listing::List;
+use baton_rollout::agent::visit::Site;
+use baton_rollout::slot::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::timeout;

@@ -6,9 +6,9 @@ use std::fs::{self};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use baton_protocol::node::Node;
-use baton_protocol::released_text::NOT_NAMED;
+use baton_rollout::released_text::NOT_NAMED;
 use serde::{Deserialize, Serialize};
 
 use crate::domains::Grant;

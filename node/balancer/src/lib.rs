@@ -23,12 +23,12 @@ mod stats;
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_protocol::agent::balancer::BalancerStatus;
-use baton_protocol::agent::listing::List;
-use baton_protocol::agent::remark::Remark;
-use baton_protocol::agent::visit::Site;
-use baton_protocol::fleet::suspension::Closure;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::agent::balancer::BalancerStatus;
+use baton_rollout::agent::listing::List;
+use baton_rollout::agent::remark::Remark;
+use baton_rollout::agent::visit::Site;
+use baton_rollout::fleet::suspension::Closure;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 

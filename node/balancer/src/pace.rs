@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use baton_protocol::agent::requests::{Details, RequestCount};
+use baton_rollout::agent::requests::{Details, RequestCount};
 
 use crate::backlog::Backlog;
 

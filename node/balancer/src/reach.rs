@@ -3,11 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use baton_protocol::agent::listing::host_of;
-use baton_protocol::agent::reach::{self, Claim, Way};
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::id::NodeId;
-use baton_protocol::slot::Slot;
+use baton_base::id::NodeId;
+use baton_rollout::agent::listing::host_of;
+use baton_rollout::agent::reach::{self, Claim, Way};
+use baton_rollout::fleet::group::Ports;
+use baton_rollout::slot::Slot;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::net::TcpStream;

@@ -10,9 +10,9 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use baton_protocol::agent::balancer::{AgentLink, Server};
-use baton_protocol::id::GroupName;
-use baton_protocol::slot::ServerName;
+use baton_base::id::GroupName;
+use baton_rollout::agent::balancer::{AgentLink, Server};
+use baton_rollout::slot::ServerName;
 
 /// First line of the file: the version of its format.
 const VERSION: &str = "1";

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use baton_protocol::agent::balancer::{AgentLink, Server, Weighting};
-use baton_protocol::agent::requests::{Details, RequestCount};
-use baton_protocol::fleet::canary::Weight;
-use baton_protocol::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
-use baton_protocol::released_text::FAILS_CHECK;
-use baton_protocol::slot::ServerName;
+use baton_base::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
+use baton_rollout::agent::balancer::{AgentLink, Server, Weighting};
+use baton_rollout::agent::requests::{Details, RequestCount};
+use baton_rollout::fleet::canary::Weight;
+use baton_rollout::released_text::FAILS_CHECK;
+use baton_rollout::slot::ServerName;
 
 use crate::pace::Figures;
 

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use baton_api::caller::Caller;
+use baton_base::id::GroupName;
 use baton_files::paths::current_link;
 use baton_files::runnable::SERVICE_FILE;
 use baton_host::nginx::program;
 use baton_host::site::{self, Edition, Site};
-use baton_protocol::baton_toml::site::{SiteRules, closes, fits};
-use baton_protocol::id::GroupName;
 use baton_source::contents::named;
 use baton_source::{definition, htaccess};
+use baton_spec::site::{SiteRules, closes, fits};
 
 /// Names of files that are seldom meant for the public, besides those that a PHP site closes by itself.
 const PRIVATE: [&str; 11] = [

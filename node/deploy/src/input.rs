@@ -4,7 +4,7 @@ use std::path::Path;
 
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
-use baton_protocol::id::{ChunkHash, GroupName, Version};
+use baton_base::id::{ChunkHash, GroupName, Version};
 use baton_source::Source;
 use baton_source::asset::AssetChoice;
 use baton_source::git::Repository;

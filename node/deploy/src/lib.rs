@@ -27,8 +27,8 @@ pub mod wait;
 
 use std::time::Duration;
 
-use baton_protocol::fleet::command::Direction;
-use baton_protocol::id::{GroupName, NodeName, RolloutId, ServiceName, Version};
+use baton_base::id::{GroupName, NodeName, RolloutId, ServiceName, Version};
+use baton_rollout::fleet::command::Direction;
 use serde::{Deserialize, Serialize};
 
 use crate::build::Wanted;

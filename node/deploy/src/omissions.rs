@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::baton_toml::runtime;
-use baton_protocol::baton_toml::service::{Probe, ServiceFile};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_spec::runtime;
+use baton_spec::service::{Probe, ServiceFile};
 
 use baton_api::caller::Caller;
 use baton_api::text;

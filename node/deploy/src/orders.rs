@@ -1,13 +1,13 @@
 //! Orders about rollouts. On a server, its daemon signs them. Outside the mesh, the key signs what a server has drafted.
 
-use baton_protocol::artifact::header::Header;
-use baton_protocol::artifact::header::SignHeader as _;
-use baton_protocol::codec;
-use baton_protocol::fleet::command::{Command, Order};
-use baton_protocol::fleet::signed_command::{OutsideOrder, Statement};
-use baton_protocol::id::{GroupName, MeshId, ServiceName};
-use baton_protocol::trust::credential::KnownCredentials;
-use baton_protocol::trust::release::{self, TrustedRelease};
+use baton_base::codec;
+use baton_base::id::{GroupName, MeshId, ServiceName};
+use baton_mesh::trust::credential::KnownCredentials;
+use baton_release::header::Header;
+use baton_release::header::SignHeader as _;
+use baton_release::trust::release::{self, TrustedRelease};
+use baton_rollout::fleet::command::{Command, Order};
+use baton_rollout::fleet::signed_command::{OutsideOrder, Statement};
 
 use baton_api::caller::person;
 use baton_api::client::Client;
@@ -109,12 +109,12 @@ fn check_draft(
 
 #[cfg(test)]
 mod tests {
+    use baton_base::id::{Generation, LogIndex, NodeId, Sequence};
     use baton_host::store::{PackRequest, Store};
-    use baton_protocol::baton_toml::service::LEAST_FILE;
-    use baton_protocol::fleet::command::{Direction, NewRollout};
-    use baton_protocol::id::{Generation, LogIndex, NodeId, Sequence};
-    use baton_protocol::trust::credential::{Rights, Signer};
-    use baton_protocol::trust::key::SecretKey;
+    use baton_mesh::trust::credential::{Rights, Signer};
+    use baton_mesh::trust::key::SecretKey;
+    use baton_rollout::fleet::command::{Direction, NewRollout};
+    use baton_spec::service::LEAST_FILE;
 
     use super::*;
 

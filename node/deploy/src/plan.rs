@@ -1,6 +1,6 @@
 //! Plans: what a deployment would do, and what forbids it.
 
-use baton_protocol::id::{GateName, GroupName, Version};
+use baton_base::id::{GateName, GroupName, Version};
 
 use super::input::Input;
 use super::{Request, job, omissions, remote};

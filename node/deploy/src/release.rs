@@ -6,9 +6,9 @@ use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::SeedRequest;
 use baton_api::view::SeededView;
+use baton_base::id::{ChunkHash, GroupName};
 use baton_host::build_job::{Job, LOOK_EVERY};
-use baton_protocol::id::{ChunkHash, GroupName};
-use baton_protocol::trust::credential::Credential;
+use baton_mesh::trust::credential::Credential;
 use baton_source::Source;
 use tokio::task::{JoinHandle, spawn_blocking};
 

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::artifact::origin::Origin;
-use baton_protocol::id::{GroupName, Version};
-use baton_protocol::swarm::Bitmap;
-use baton_protocol::trust::credential::{Rights, Scope};
-use baton_protocol::trust::release;
+use baton_base::id::{GroupName, Version};
+use baton_mesh::swarm::Bitmap;
+use baton_mesh::trust::credential::{Rights, Scope};
+use baton_release::header::ReadHeader as _;
+use baton_release::origin::Origin;
+use baton_release::trust::release;
 
 use crate::orders::Chosen;
 use crate::release::registered;
@@ -29,7 +29,7 @@ use baton_api::wall_clock::{VERSION_ATTEMPTS, date_version, since_1970};
 use baton_files::runnable::check_runnable;
 use baton_host::connection::connect;
 use baton_host::store::ReleaseFile;
-use baton_protocol::released_text::VERSION_TAKEN;
+use baton_rollout::released_text::VERSION_TAKEN;
 use baton_source::{Source, ci, definition};
 
 /// Reads the key from the environment, and returns a client for the first of `servers` that answers.

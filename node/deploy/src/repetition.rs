@@ -1,10 +1,10 @@
 //! Deployment that is repeated, as after a lost connection. The first command may have ended at any point, or may still run
 //! because its server has not noticed the loss. The second one watches the same [job](crate::job), or takes its release. The log then decides whether
-//! the second order follows the rollout or tries it again: see [`baton_protocol::fleet::repetition`].
+//! the second order follows the rollout or tries it again: see [`baton_rollout::fleet::repetition`].
 
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::fleet::command::Direction;
-use baton_protocol::id::Version;
+use baton_base::id::Version;
+use baton_release::header::ReadHeader as _;
+use baton_rollout::fleet::command::Direction;
 
 use super::{Request, plan, seeding};
 use crate::build;

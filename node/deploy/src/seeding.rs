@@ -4,7 +4,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::{ServiceName, Version};
+use baton_base::id::{ServiceName, Version};
 
 use baton_api::caller::{Caller, Patience};
 use baton_api::exit::Failed;

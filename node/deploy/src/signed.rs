@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::header::Header;
-use baton_protocol::artifact::origin::Origin;
-use baton_protocol::id::{ReleaseId, Sequence, ServiceName, Version};
-use baton_protocol::swarm::Bitmap;
-use baton_protocol::time::UnixTime;
-use baton_protocol::trust::credential::Signer;
-use baton_protocol::trust::release::{self, ReleaseError};
+use baton_base::id::{ReleaseId, Sequence, ServiceName, Version};
+use baton_base::time::UnixTime;
+use baton_mesh::swarm::Bitmap;
+use baton_mesh::trust::credential::Signer;
+use baton_release::header::Header;
+use baton_release::origin::Origin;
+use baton_release::trust::release::{self, ReleaseError};
 use tempfile::TempDir;
 
 use baton_api::exit::Failed;

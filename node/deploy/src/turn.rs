@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::{ChunkHash, GroupName};
+use baton_base::id::{ChunkHash, GroupName};
 
 use crate::{Request, build};
 use baton_api::caller::Caller;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use baton_api::caller::{Caller, RolloutReport};
 use baton_api::exit::{Exit, Failed, Outcome};

@@ -3,11 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::header::HeaderError;
-use baton_protocol::artifact::manifest::ManifestError;
-use baton_protocol::artifact::path::{PathError, SafePath};
-use baton_protocol::baton_toml::service::{LEAST_FILE, SpecError};
-use baton_protocol::id::{ReleaseId, ServiceName, Version};
+use baton_base::id::{ReleaseId, ServiceName, Version};
+use baton_base::path::{PathError, SafePath};
+use baton_release::header::HeaderError;
+use baton_release::manifest::ManifestError;
+use baton_spec::service::{LEAST_FILE, SpecError};
 
 /// Reason why the store could not do what it was asked.
 #[derive(Debug, thiserror::Error)]

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use baton_protocol::baton_toml::runtime;
+use baton_spec::runtime;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use super::runnable::service_file;

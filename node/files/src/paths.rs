@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 /// Directory with the runtimes and dependencies that are installed for the builds of each group. No group has a + in its name.
 pub const INSTALLED: &str = "/var/cache/baton/+installed";

@@ -5,10 +5,10 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use baton_protocol::baton_toml::service::{self, ServiceFile, ServiceSpec, SpecError};
-use baton_protocol::baton_toml::task::TaskTitle;
-use baton_protocol::id::ServiceName;
-use baton_protocol::limits::SERVICE_FILE_BYTES_MAX;
+use baton_base::id::ServiceName;
+use baton_base::limits::SERVICE_FILE_BYTES_MAX;
+use baton_spec::service::{self, ServiceFile, ServiceSpec, SpecError};
+use baton_spec::task::TaskTitle;
 
 use super::error::At;
 use super::image;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_protocol::fleet::freeze::TimeZone;
+use baton_spec::time_zone::TimeZone;
 
 /// Finds a time zone in the system's database. The last line of its file is its present rule (RFC 8536, section 3.3).
 pub fn find(name: &str) -> Result<TimeZone, String> {

@@ -5,9 +5,9 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use baton_protocol::artifact::chunker::Params;
-use baton_protocol::artifact::manifest::{EntryKind, MODE_BITS, Manifest, ManifestEntry};
-use baton_protocol::artifact::path::SafePath;
+use baton_base::path::SafePath;
+use baton_mesh::chunker::Params;
+use baton_release::manifest::{EntryKind, MODE_BITS, Manifest, ManifestEntry};
 
 use super::error::At;
 use super::parallel;

@@ -5,9 +5,9 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use baton_base::id::GroupName;
 use baton_files::paths::INSTALLED;
 use baton_files::remove::{self, Partition};
-use baton_protocol::id::GroupName;
 
 use crate::user::{self, Owner};
 

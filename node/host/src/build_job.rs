@@ -13,11 +13,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use baton_api::build_job::{JobId, JobState, Line, Progress, Submission, Submitted};
 use baton_api::exit::{Exit, Failed};
+use baton_base::id::{ChunkHash, GroupName, KeyId};
 use baton_files::access::Access;
 use baton_files::file::replace_private;
-use baton_protocol::artifact::header::SignedHeader;
-use baton_protocol::id::{ChunkHash, GroupName, KeyId};
-use baton_protocol::trust::credential::Credential;
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::trust::credential::Credential;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

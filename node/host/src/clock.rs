@@ -3,8 +3,8 @@
 use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use baton_protocol::id::BootId;
-use baton_protocol::time::{Instant, UnixTime};
+use baton_base::id::BootId;
+use baton_base::time::{Instant, UnixTime};
 use rustix::time::clock_gettime;
 
 /// Returns the monotonic time, which counts sleep.

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use baton_protocol::id::NodeId;
-use baton_protocol::trust::credential::Signer;
+use baton_base::id::NodeId;
+use baton_mesh::trust::credential::Signer;
 use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade};
 use libp2p::identity::{Keypair, PublicKey, ed25519};
 use libp2p::{PeerId, tls};

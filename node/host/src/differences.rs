@@ -6,8 +6,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::id::{ChunkHash, ReleaseId};
+use baton_base::id::{ChunkHash, ReleaseId};
+use baton_mesh::chunk::ChunkRef;
 use serde::{Deserialize, Serialize};
 
 use crate::anchor::Anchor;

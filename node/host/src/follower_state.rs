@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use crate::store::write_atomically;
 use baton_api::health::FollowerState;

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::fleet::settings::keys::Secret;
-use baton_protocol::fleet::settings::lines::{LINE_FILES_MAX, LINES_BYTES_MAX, LinePart, Lines};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::fleet::settings::keys::Secret;
+use baton_rollout::fleet::settings::lines::{LINE_FILES_MAX, LINES_BYTES_MAX, LinePart, Lines};
 
 use crate::nginx::site_settings::STEM;
 use crate::preparation_records::{Unfinished, Written};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use baton_base::id::GroupName;
 use baton_files::access::Access;
 use baton_files::file::replace_private;
-use baton_protocol::id::GroupName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use crate::user;
 

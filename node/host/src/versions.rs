@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 
 use baton_api::wall_clock::date_version;
+use baton_base::id::Version;
 use baton_files::access::Access;
-use baton_protocol::id::Version;
 
 /// File in the data directory with the latest of them, one in each line.
 const FILE: &str = "versions";

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::task::{Context, Poll};
 
-use baton_protocol::level::Level;
+use baton_base::level::Level;
 use libp2p::PeerId;
 use libp2p::connection_limits::{self, ConnectionLimits};
 use libp2p::core::transport::PortUse;

@@ -26,9 +26,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use baton_protocol::id::NodeId;
-use baton_protocol::level::Level;
-use baton_protocol::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
+use baton_base::id::NodeId;
+use baton_base::level::Level;
+use baton_base::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
 use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 

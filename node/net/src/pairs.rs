@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::NodeId;
-use baton_protocol::level::Level;
+use baton_base::id::NodeId;
+use baton_base::level::Level;
 use libp2p::swarm::{ConnectionId, Stream};
 
 use super::OPEN_WITHIN;

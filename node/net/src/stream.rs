@@ -6,9 +6,9 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::id::NodeId;
-use baton_protocol::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
+use baton_base::id::NodeId;
+use baton_base::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
+use baton_release::header::ReadHeader as _;
 use futures::io::{ReadHalf, WriteHalf};
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use libp2p::swarm::Stream;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::NodeId;
+use baton_base::id::NodeId;
 use futures::StreamExt as _;
 use libp2p::core::transport::TransportError;
 use libp2p::identity::{Keypair, PublicKey, ed25519};

@@ -15,9 +15,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use baton_protocol::agent::steering::ASKS_FOR_RELEASE;
-use baton_protocol::id::{GroupName, ReleaseId};
-use baton_protocol::slot::{InstanceName, Slot};
+use baton_base::id::{GroupName, ReleaseId};
+use baton_rollout::agent::steering::ASKS_FOR_RELEASE;
+use baton_rollout::slot::{InstanceName, Slot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 /// Time for which a question counts. The slowest checks of a cloud come every five minutes.
 const COUNTS_FOR: Duration = Duration::from_secs(11 * 60);

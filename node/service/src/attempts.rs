@@ -3,8 +3,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use baton_protocol::backoff::Backoff;
-use baton_protocol::id::GroupName;
+use baton_base::backoff::Backoff;
+use baton_base::id::GroupName;
 use tokio::time::sleep;
 
 /// Pauses after failures. They grow, so that a long outage costs little.

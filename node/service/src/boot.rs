@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use baton_api::systemctl::systemctl_output;
 use baton_files::access::Access;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use baton_protocol::baton_toml::service::{Run, ServiceSpec};
-use baton_protocol::id::WorkerName;
+use baton_base::id::WorkerName;
+use baton_spec::service::{Run, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::launch::Launcher;

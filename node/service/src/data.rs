@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::GroupName;
-use baton_protocol::slot::Slot;
+use baton_base::id::GroupName;
+use baton_rollout::slot::Slot;
 
 use super::container::stray::Containers;
 use super::container::{User, rescue, volumes};

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use baton_protocol::baton_toml::service::{self, ServiceSpec};
-use baton_protocol::baton_toml::site::SiteRules;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::settings::definition::{GroupKind, Layout};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::settings::definition::{GroupKind, Layout};
+use baton_spec::service::{self, ServiceSpec};
+use baton_spec::site::SiteRules;
 use serde::{Deserialize, Serialize};
 
 use super::directory::Directory;

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::baton_toml::service::ServiceSpec;
-use baton_protocol::id::GroupName;
-use baton_protocol::level::Level;
-use baton_protocol::slot::Slot;
+use baton_base::id::GroupName;
+use baton_base::level::Level;
+use baton_rollout::slot::Slot;
+use baton_spec::service::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
 use super::container::volumes;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use baton_host::config::{GroupConfig, UnitOrigin};
 use baton_host::user;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use baton_protocol::id::{GroupName, NodeName};
+use baton_base::id::{GroupName, NodeName};
 use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::time::timeout;

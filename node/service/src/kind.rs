@@ -4,7 +4,7 @@
 //!
 //! To add a kind, add it to [`ServiceKind`], and answer each question below.
 
-use baton_protocol::baton_toml::service::ServiceSpec;
+use baton_spec::service::ServiceSpec;
 
 use baton_host::config::{GroupConfig, UnitOrigin};
 

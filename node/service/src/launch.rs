@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::baton_toml::container::ContainerSpec;
-use baton_protocol::baton_toml::service::{Probe, Readiness, ServiceSpec, fill};
-use baton_protocol::fleet::job::RunId;
-use baton_protocol::id::{GroupName, PermitId, ReleaseId, TaskName, Version};
+use baton_base::id::{GroupName, PermitId, ReleaseId, TaskName, Version};
 use baton_protocol::node::settings::OpenRevision;
-use baton_protocol::slot::{InstanceName, Slot};
+use baton_release::header::ReadHeader as _;
+use baton_rollout::fleet::job::RunId;
+use baton_rollout::slot::{InstanceName, Slot};
+use baton_spec::container::ContainerSpec;
+use baton_spec::service::{Probe, Readiness, ServiceSpec, fill};
 
 use super::container::Container;
 use super::container::volumes::{self, Volumes};

@@ -7,11 +7,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use baton_protocol::agent::jobs::Leftover;
-use baton_protocol::fleet::job::RunId;
-use baton_protocol::id::ReleaseId;
-use baton_protocol::limits::JOB_STOP_WITHIN;
-use baton_protocol::time::UnixTime;
+use baton_base::id::ReleaseId;
+use baton_base::limits::JOB_STOP_WITHIN;
+use baton_base::time::UnixTime;
+use baton_rollout::agent::jobs::Leftover;
+use baton_rollout::fleet::job::RunId;
 use serde::{Deserialize, Serialize};
 
 use super::shim::SOCKET_FILE;

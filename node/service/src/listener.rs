@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::port::{Listener, Program};
+use baton_rollout::agent::port::{Listener, Program};
 
 use baton_host::{processes, tcp_table};
 

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use super::effect::persist_advice;
 use baton_host::config::GroupConfig;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use baton_protocol::agent::report::MemoryShortage;
+use baton_rollout::agent::report::MemoryShortage;
 
 /// Number of processes of one service that are counted.
 const PROCESSES_MAX: usize = 4096;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use baton_protocol::baton_toml::service::ServiceSpec;
-use baton_protocol::fleet::closed::ClosedLater;
-use baton_protocol::id::{ReleaseId, RevisionId};
+use baton_base::id::{ReleaseId, RevisionId};
 use baton_protocol::node::settings::{Offer, OpenRevision};
+use baton_rollout::fleet::closed::ClosedLater;
+use baton_spec::service::ServiceSpec;
 use tokio::sync::watch;
 
 use super::effect::own_variables;

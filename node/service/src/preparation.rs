@@ -4,8 +4,8 @@ use std::io;
 use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::{GroupName, ReleaseId};
-use baton_protocol::slot::Slot;
+use baton_base::id::{GroupName, ReleaseId};
+use baton_rollout::slot::Slot;
 
 use super::directory::{Directory, Linking, persist};
 use super::home::HOMES;

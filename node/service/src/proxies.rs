@@ -19,7 +19,7 @@ use crate::launch::{Launch, Launcher};
 use baton_files::access::Access;
 use baton_files::image::Places;
 use baton_host::store::write_atomically;
-use baton_protocol::fleet::proxies::VARIABLE;
+use baton_rollout::fleet::proxies::VARIABLE;
 
 /// Name of the file with the value for the last start of an instance.
 const FILE: &str = "trusted-proxies";

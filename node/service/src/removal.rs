@@ -4,9 +4,9 @@
 
 use std::path::Path;
 
-use baton_protocol::baton_toml::service::Run;
-use baton_protocol::id::GroupName;
-use baton_protocol::slot::Slot;
+use baton_base::id::GroupName;
+use baton_rollout::slot::Slot;
+use baton_spec::service::Run;
 
 use super::directory::Directory;
 use super::environment::RUN_VARIABLES;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use baton_protocol::baton_toml::runtime::DIRECTORY;
-use baton_protocol::baton_toml::service::{Probe, ServiceSpec};
+use baton_spec::runtime::DIRECTORY;
+use baton_spec::service::{Probe, ServiceSpec};
 
 use super::needs::PROGRAMS;
 
@@ -95,7 +95,7 @@ fn programs(spec: &mut ServiceSpec) -> impl Iterator<Item = &mut String> {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::baton_toml::service::parse;
+    use baton_spec::service::parse;
 
     use super::*;
 

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use baton_protocol::agent::jobs::JobAction;
-use baton_protocol::agent::removed_groups::Remains;
-use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::agent::task::TaskAction;
-use baton_protocol::agent::worker_orders::WorkerOrder;
-use baton_protocol::fleet::task::TaskOutcome;
-use baton_protocol::id::{GroupName, NodeName, PermitId};
+use baton_base::id::{GroupName, NodeName, PermitId};
 use baton_protocol::node::settings::Offer;
-use baton_protocol::slot::{InstanceName, Slot};
+use baton_rollout::agent::jobs::JobAction;
+use baton_rollout::agent::removed_groups::Remains;
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::agent::task::TaskAction;
+use baton_rollout::agent::worker_orders::WorkerOrder;
+use baton_rollout::fleet::task::TaskOutcome;
+use baton_rollout::slot::{InstanceName, Slot};
 use tokio::sync::mpsc;
 
 use super::attempts::Attempts;

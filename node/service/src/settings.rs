@@ -7,8 +7,8 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::baton_toml::service::Run;
-use baton_protocol::codec;
+use baton_base::codec;
+use baton_spec::service::Run;
 use serde::{Deserialize, Serialize};
 
 use super::variables::entries;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
+use baton_base::id::ReleaseId;
 use baton_host::nginx::maintenance;
-use baton_protocol::agent::worker_orders::WorkerOrder;
-use baton_protocol::baton_toml::site::SiteRules;
-use baton_protocol::id::ReleaseId;
+use baton_rollout::agent::worker_orders::WorkerOrder;
+use baton_spec::site::SiteRules;
 
 use crate::launch::{Launch, Launcher};
 use crate::supervisor::blocking;

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_protocol::agent::jobs::JobAction;
-use baton_protocol::agent::task::TaskAction;
-use baton_protocol::failpoint::{self, Failpoint};
-use baton_protocol::fleet::task::{TaskOutcome, TaskRun};
-use baton_protocol::id::{GroupName, ReleaseId};
-use baton_protocol::limits::JOB_STOP_WITHIN;
+use baton_base::failpoint::{self, Failpoint};
+use baton_base::id::{GroupName, ReleaseId};
+use baton_base::limits::JOB_STOP_WITHIN;
+use baton_rollout::agent::jobs::JobAction;
+use baton_rollout::agent::task::TaskAction;
+use baton_rollout::fleet::task::{TaskOutcome, TaskRun};
 use tokio::time::{Instant, sleep_until};
 
 use super::launch::{Launcher, Occasion, TaskLaunch};

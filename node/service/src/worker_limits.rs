@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_protocol::agent::worker_orders::WorkerOrder;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::agent::worker_orders::WorkerOrder;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 use crate::attempts::Attempts;

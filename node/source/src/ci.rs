@@ -1,6 +1,6 @@
 //! Commit of a CI job, as its variables name it. Many jobs that deploy have no git, no checkout, or that of another user.
 
-use baton_protocol::artifact::origin::Origin;
+use baton_release::origin::Origin;
 
 use super::git::without_credentials;
 use baton_api::caller::person;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use baton_protocol::baton_toml::runtime::is_package;
+use baton_spec::runtime::is_package;
 use serde_json::Value;
 
 use crate::project::{Project, is_in};

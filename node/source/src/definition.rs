@@ -3,8 +3,8 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::baton_toml::service::{self, ServiceFile, ServiceSpec};
-use baton_protocol::id::{GroupName, ServiceName};
+use baton_base::id::{GroupName, ServiceName};
+use baton_spec::service::{self, ServiceFile, ServiceSpec};
 
 use super::Source;
 use baton_api::caller::Caller;

@@ -24,8 +24,8 @@ pub(crate) mod working_copy;
 use std::path::{Path, PathBuf};
 
 use asset::AssetChoice;
-use baton_protocol::artifact::origin::Origin;
-use baton_protocol::id::{GroupName, Version};
+use baton_base::id::{GroupName, Version};
+use baton_release::origin::Origin;
 pub use checkouts::{CHECKOUTS, Temporary, temporary_directory};
 use git::{Checkout, Repository};
 use image::ImageChoice;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::{GroupName, ServiceName};
+use baton_base::id::{GroupName, ServiceName};
 use ignore::WalkBuilder;
 
 use super::Source;

@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use baton_protocol::disk::Key;
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::id::GroupName;
-use baton_protocol::level::Level;
-use baton_protocol::limits::LOG_TAIL_ENTRIES;
-use baton_protocol::membership::Address;
+use baton_base::disk::Key;
+use baton_base::id::GroupName;
+use baton_base::level::Level;
+use baton_base::limits::LOG_TAIL_ENTRIES;
+use baton_mesh::membership::Address;
+use baton_mesh::swarm::Pace;
 use baton_protocol::node::{Node, NodeConfig};
-use baton_protocol::swarm::Pace;
+use baton_rollout::fleet::group::Ports;
 
 use super::identity::Identity;
 use super::{NodeError, own_addresses, upgraded};

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use baton_protocol::id::GroupName;
-use baton_protocol::membership::Address;
+use baton_base::id::GroupName;
+use baton_mesh::membership::Address;
 use baton_protocol::node::StartError;
 
 use crate::disk::{DiskError, STATE_FILE};

@@ -1,7 +1,7 @@
 //! Measurements of gates, in the background.
 
-use baton_protocol::agent::gates::{GateResult, Measurement};
 use baton_protocol::node::Input;
+use baton_rollout::agent::gates::{GateResult, Measurement};
 
 use super::Driver;
 use crate::gates::{Subject, measure};

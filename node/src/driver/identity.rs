@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use baton_protocol::id::NodeId;
-use baton_protocol::time::UnixTime;
-use baton_protocol::trust::certificate::MemberRole;
-use baton_protocol::trust::chain;
-use baton_protocol::trust::credential::Signer;
-use baton_protocol::trust::key::SecretKey;
-use baton_protocol::trust::token::JoinToken;
+use baton_base::id::NodeId;
+use baton_base::time::UnixTime;
+use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::chain;
+use baton_mesh::trust::credential::Signer;
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::JoinToken;
 
 use crate::driver::NodeError;
 use crate::joining;
@@ -58,9 +58,9 @@ fn is_newer(token: &JoinToken, tried: &MeshFile) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::id::LogIndex;
-    use baton_protocol::trust::certificate::ServerRights;
-    use baton_protocol::trust::token::{Contacts, KnownVoters, Terms};
+    use baton_base::id::LogIndex;
+    use baton_mesh::trust::certificate::ServerRights;
+    use baton_mesh::trust::token::{Contacts, KnownVoters, Terms};
     use tempfile::tempdir;
 
     use super::*;

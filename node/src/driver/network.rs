@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use baton_protocol::membership::ConnectionEvent;
+use baton_mesh::membership::ConnectionEvent;
+use baton_mesh::swarm::TransferEvent;
 use baton_protocol::node::Input;
-use baton_protocol::swarm::TransferEvent;
 
 use super::Driver;
 use super::uploads::Upload;

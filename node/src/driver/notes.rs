@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use baton_protocol::agent::releases::StoreEvent;
 use baton_protocol::node::{Input, Note};
+use baton_rollout::agent::releases::StoreEvent;
 
 use super::Driver;
 use baton_host::config::TokenFile;

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use baton_protocol::membership::Address;
+use baton_mesh::membership::Address;
 use if_addrs::IfOperStatus;
 
 /// Addresses that a node advertises: as many as the mesh takes of a member.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::id::NodeId;
+use baton_base::id::NodeId;
 use tokio::sync::oneshot;
 
 /// Queries without an answer. Each new query drops those that nobody waits for any more, so there are never

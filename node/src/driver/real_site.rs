@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use baton_protocol::agent::visit::real_site::{
+use baton_base::id::GroupName;
+use baton_protocol::node::Input;
+use baton_rollout::agent::visit::real_site::{
     FILES_MAX, Side, SiteOrder, SiteVisit, VISITED_WITHIN,
 };
-use baton_protocol::agent::visit::{Answer, Kind, Stop, Tour};
-use baton_protocol::id::GroupName;
-use baton_protocol::node::Input;
+use baton_rollout::agent::visit::{Answer, Kind, Stop, Tour};
 
 use super::Driver;
 use crate::site_visitor::visitor;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use baton_protocol::swarm::ObjectId;
+use baton_mesh::swarm::ObjectId;
 
 /// Number of chunks that are kept.
 const CHUNKS_MAX: usize = 16;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::codec;
-use baton_protocol::id::{NodeId, RequestId};
-use baton_protocol::limits::CONTROL_FRAME_BYTES_MAX;
+use baton_base::codec;
+use baton_base::id::{NodeId, RequestId};
+use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
+use baton_base::time::Instant;
 use baton_protocol::node::{Answer, Failure, Input, Node};
-use baton_protocol::time::Instant;
 use baton_protocol::wire::Message;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;

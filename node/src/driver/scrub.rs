@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::sleep;
 use std::time::Duration;
 
+use baton_base::id::GroupName;
 use baton_files::file::replace_private;
 use baton_host::differences::Differences;
 use baton_host::store::Store;
-use baton_protocol::agent::releases::StoreEvent;
-use baton_protocol::id::GroupName;
 use baton_protocol::node::Input;
+use baton_rollout::agent::releases::StoreEvent;
 use baton_service::services::Services;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;

@@ -4,16 +4,16 @@ use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use baton_protocol::agent::releases::StoreEvent;
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::artifact::header::SignedHeader;
-use baton_protocol::artifact::portion::{Portion, PortionEvent};
-use baton_protocol::fleet::event::Refusal;
-use baton_protocol::id::{MeshId, NodeId};
-use baton_protocol::level::Level;
+use baton_base::id::{MeshId, NodeId};
+use baton_base::level::Level;
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::trust::credential::{KnownCredentials, Signer};
 use baton_protocol::node::{Input, Node};
-use baton_protocol::trust::credential::{KnownCredentials, Signer};
-use baton_protocol::trust::release::{self, ReleaseError};
+use baton_release::header::ReadHeader as _;
+use baton_release::portion::{Portion, PortionEvent};
+use baton_release::trust::release::{self, ReleaseError};
+use baton_rollout::agent::releases::StoreEvent;
+use baton_rollout::fleet::event::Refusal;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Driver;
@@ -374,8 +374,8 @@ impl From<StoreError> for SeedError {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::trust::credential::Rights;
-    use baton_protocol::trust::key::SecretKey;
+    use baton_mesh::trust::credential::Rights;
+    use baton_mesh::trust::key::SecretKey;
     use tempfile::tempdir;
 
     use super::*;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use baton_protocol::agent::releases::{CheckScope, Contents, StoreCommand, StoreEvent};
-use baton_protocol::artifact::manifest::Manifest;
-use baton_protocol::artifact::portion::{PortionCommand, PortionEvent};
-use baton_protocol::id::{NodeId, ReleaseId};
-use baton_protocol::swarm::{ObjectId, Part};
+use baton_base::id::{NodeId, ReleaseId};
+use baton_mesh::swarm::{ObjectId, Part};
+use baton_release::manifest::Manifest;
+use baton_release::portion::{PortionCommand, PortionEvent};
+use baton_rollout::agent::releases::{CheckScope, Contents, StoreCommand, StoreEvent};
 use tokio::sync::mpsc;
 
 use baton_files::error::StoreError;
@@ -255,7 +255,7 @@ pub(super) fn read(store: &Store, object: ObjectId, index: u32) -> Result<Vec<u8
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::id::Sequence;
+    use baton_base::id::Sequence;
     use tokio::sync::Semaphore;
 
     use super::*;

@@ -1,8 +1,8 @@
 use std::path::Path;
 
-use baton_protocol::id::{MeshId, NodeId};
-use baton_protocol::trust;
-use baton_protocol::trust::token::Contacts;
+use baton_base::id::{MeshId, NodeId};
+use baton_mesh::trust;
+use baton_mesh::trust::token::Contacts;
 use tempfile::tempdir;
 
 use super::*;

@@ -3,8 +3,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use baton_protocol::level::Level;
-use baton_protocol::time::UnixTime;
+use baton_base::level::Level;
+use baton_base::time::UnixTime;
 
 use baton_host::{clock, store};
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use baton_protocol::id::NodeId;
-use baton_protocol::mutant::{self, Mutant};
-use baton_protocol::swarm::{ObjectId, Part};
+use baton_base::id::NodeId;
+use baton_base::mutant::{self, Mutant};
+use baton_mesh::swarm::{ObjectId, Part};
 use tokio::sync::mpsc;
 
 use super::recent_chunks::RecentChunks;

@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use baton_protocol::id::NodeId;
-use baton_protocol::membership::Address;
+use baton_base::id::NodeId;
+use baton_mesh::membership::Address;
 use baton_protocol::node::Input;
 use futures::future::join_all;
 use tokio::sync::watch;

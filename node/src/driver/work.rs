@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use baton_protocol::agent::jobs::JobAction;
-use baton_protocol::agent::task::TaskAction;
-use baton_protocol::agent::worker_orders::WorkerOrder;
-use baton_protocol::fleet::suspension::{Closure, SiteClosure};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use baton_protocol::node::Input;
-use baton_protocol::slot::Slot;
+use baton_rollout::agent::jobs::JobAction;
+use baton_rollout::agent::task::TaskAction;
+use baton_rollout::agent::worker_orders::WorkerOrder;
+use baton_rollout::fleet::suspension::{Closure, SiteClosure};
+use baton_rollout::slot::Slot;
 
 use super::{Driver, active_slot};
 use baton_host::clock;

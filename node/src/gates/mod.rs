@@ -4,15 +4,15 @@ mod prometheus;
 
 use std::time::Duration;
 
-use baton_protocol::agent::gates::GateResult;
-use baton_protocol::agent::listing::host_of;
-use baton_protocol::agent::reach::Claim;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::fleet::rollout::Rollout;
-use baton_protocol::id::{GroupName, NodeId, NodeName, Version};
-use baton_protocol::membership::Address;
+use baton_base::id::{GroupName, NodeId, NodeName, Version};
+use baton_mesh::membership::Address;
+use baton_rollout::agent::gates::GateResult;
+use baton_rollout::agent::listing::host_of;
+use baton_rollout::agent::reach::Claim;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::group::Ports;
+use baton_rollout::fleet::rollout::Rollout;
 use futures::future::join_all;
 use tokio::process::Command;
 use tokio::time::timeout;

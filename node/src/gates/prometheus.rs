@@ -1,6 +1,6 @@
 //! Gates that ask a Prometheus server. A query counts only if it returns exactly one finite number.
 
-use baton_protocol::agent::gates::GateResult;
+use baton_rollout::agent::gates::GateResult;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::codec;
-use baton_protocol::fleet::build_call::BuildCall;
-use baton_protocol::id::{GroupName, KeyId, LogIndex};
+use baton_base::codec;
+use baton_base::id::{GroupName, KeyId, LogIndex};
+use baton_mesh::trust::credential::Credential;
 use baton_protocol::node::Node;
-use baton_protocol::trust::credential::Credential;
+use baton_rollout::fleet::build_call::BuildCall;
 use serde::Serialize;
 
 use baton_api::build_job::{BuildMessage, JobId, OFFERED_MAX, Step};

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::fleet::build_call::BuildRefusal;
-use baton_protocol::fleet::settings::BuildVariables;
-use baton_protocol::id::{GroupName, NodeId};
+use baton_base::id::{GroupName, NodeId};
 use baton_protocol::node::Node;
+use baton_rollout::fleet::build_call::BuildRefusal;
+use baton_rollout::fleet::settings::BuildVariables;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use baton_protocol::id::{NodeId, NodeName};
+use baton_base::id::{NodeId, NodeName};
 
 use crate::driver::NodeHandle;
 use crate::monitor::query::Query;

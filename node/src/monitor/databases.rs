@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::fleet::settings::definition::GroupKind;
-use baton_protocol::id::{GroupName, NodeId};
+use baton_base::id::{GroupName, NodeId};
+use baton_rollout::fleet::settings::definition::GroupKind;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 

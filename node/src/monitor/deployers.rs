@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::monitor::query::Query;
 use baton_api::view::Deployers;
+use baton_base::id::KeyId;
 use baton_host::keys::{self, MeshFile};
-use baton_protocol::id::KeyId;
-use baton_protocol::trust::certificate::MemberRole;
+use baton_mesh::trust::certificate::MemberRole;
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;

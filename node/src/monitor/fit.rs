@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_balancer::domains::Grant;
+use baton_base::id::{GroupName, NodeId};
+use baton_base::time::Instant;
 use baton_host::config::Config;
 use baton_host::nginx::site_settings::Hop;
 use baton_host::preparation_records::Unfinished;
 use baton_host::{site, tcp_table};
-use baton_protocol::fleet::document::ports::of_slots;
-use baton_protocol::fleet::document::preview::ServerFit;
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::fleet::settings::definition::{Definition, GroupKind, LocalDefinition};
-use baton_protocol::id::{GroupName, NodeId};
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
+use baton_rollout::fleet::document::ports::of_slots;
+use baton_rollout::fleet::document::preview::ServerFit;
+use baton_rollout::fleet::group::Ports;
+use baton_rollout::fleet::settings::definition::{Definition, GroupKind, LocalDefinition};
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 

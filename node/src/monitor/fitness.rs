@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use baton_protocol::id::{GroupName, NodeId, ReleaseId};
-use baton_protocol::level::Level;
+use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_base::level::Level;
 use futures::future::join_all;
 
 use super::{databases, storage};

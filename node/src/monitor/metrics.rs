@@ -7,12 +7,12 @@ use std::path::Path;
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use baton_protocol::agent::report::ServiceReport;
-use baton_protocol::agent::requests::RequestCount;
-use baton_protocol::id::GroupName;
-use baton_protocol::monitor::event::EventKind;
+use baton_base::id::GroupName;
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
+use baton_rollout::agent::report::ServiceReport;
+use baton_rollout::agent::requests::RequestCount;
+use baton_rollout::monitor::event::EventKind;
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder};
 
 use super::notifications::Deliveries;

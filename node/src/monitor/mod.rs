@@ -33,9 +33,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
 use tokio::sync::watch::Sender;
 
 use crate::disk::Room;

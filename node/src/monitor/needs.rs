@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use baton_protocol::id::{GroupName, NodeId};
+use baton_base::id::{GroupName, NodeId};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use super::Board;
 use baton_balancer::nginx::{ErrorLine, ErrorLogs};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_protocol::fleet::output_pass::OutputPass;
-use baton_protocol::id::{GroupName, NodeId, NodeName};
+use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_protocol::node::Node;
+use baton_rollout::fleet::output_pass::OutputPass;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use baton_base::id::NodeId;
+use baton_base::level::Level;
 use baton_host::line_files;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::settings::lines::Lines;
-use baton_protocol::fleet::settings::newcomers::{Lack, Parity, ParityReport};
-use baton_protocol::id::NodeId;
-use baton_protocol::level::Level;
 use baton_protocol::node::{Node, Operation};
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::settings::lines::Lines;
+use baton_rollout::fleet::settings::newcomers::{Lack, Parity, ParityReport};
 use futures::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use baton_protocol::baton_toml::intended::Intended;
-use baton_protocol::id::NodeId;
-use baton_protocol::monitor::claims::{Claim, Claims, Turn};
+use baton_base::id::NodeId;
+use baton_rollout::monitor::claims::{Claim, Claims, Turn};
+use baton_spec::intended::Intended;
 use futures::future::join_all;
 use tokio::sync::Semaphore;
 

@@ -1,7 +1,7 @@
 //! All kinds of questions between nodes, in the forms in which every released daemon sends them.
 
-use baton_protocol::id::GroupName;
-use baton_protocol::monitor::claims::Claim;
+use baton_base::id::GroupName;
+use baton_rollout::monitor::claims::Claim;
 use serde::{Deserialize, Serialize};
 use serde_json::{from_slice, to_vec};
 

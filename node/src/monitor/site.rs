@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use baton_protocol::agent::visit::{Answer, Kind};
-use baton_protocol::baton_toml::intended::Intended;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::agent::visit::{Answer, Kind};
+use baton_spec::intended::Intended;
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;

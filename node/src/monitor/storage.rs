@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_protocol::fleet::settings::newcomers::{Lack, Parity};
-use baton_protocol::id::{GroupName, NodeId};
+use baton_base::id::{GroupName, NodeId};
+use baton_rollout::fleet::settings::newcomers::{Lack, Parity};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use baton_protocol::time::Instant;
+use baton_base::time::Instant;
 use data_encoding::BASE64URL_NOPAD;
 use serde::Serialize;
 use tokio::net::TcpListener;

@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
-use baton_protocol::agent::balancer::{AgentLink, BalancerStatus, Server};
-use baton_protocol::artifact::header::SignHeader as _;
-use baton_protocol::baton_toml::service::LEAST_FILE;
-use baton_protocol::fleet::command::Direction;
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::id::{BootId, GroupName, MeshId, NodeId, RequestId, Sequence};
-use baton_protocol::level::Level;
-use baton_protocol::limits::LOG_TAIL_ENTRIES;
-use baton_protocol::machine::Machine as _;
+use baton_base::id::{BootId, GroupName, MeshId, NodeId, RequestId, Sequence};
+use baton_base::level::Level;
+use baton_base::limits::LOG_TAIL_ENTRIES;
+use baton_base::machine::Machine as _;
+use baton_base::time::{Instant, UnixTime};
+use baton_mesh::swarm::{Bandwidth, Pace};
+use baton_mesh::trust;
+use baton_mesh::trust::credential::{Rights, Signer};
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::KnownVoters;
 use baton_protocol::node::{Input, Node, NodeConfig, Operation, Output};
-use baton_protocol::swarm::{Bandwidth, Pace};
-use baton_protocol::time::{Instant, UnixTime};
-use baton_protocol::trust;
-use baton_protocol::trust::credential::{Rights, Signer};
-use baton_protocol::trust::key::SecretKey;
-use baton_protocol::trust::token::KnownVoters;
+use baton_release::header::SignHeader as _;
+use baton_rollout::agent::balancer::{AgentLink, BalancerStatus, Server};
+use baton_rollout::fleet::command::Direction;
+use baton_rollout::fleet::group::Ports;
+use baton_spec::service::LEAST_FILE;
 use tempfile::tempdir;
 
 use baton_api::view::{self, Planned};

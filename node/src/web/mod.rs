@@ -17,7 +17,7 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router, middleware};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use futures::future::BoxFuture;
 use serde::Deserialize;
 use tokio::net::TcpListener;

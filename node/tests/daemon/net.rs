@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use baton_base::id::{NodeId, ReleaseId};
+use baton_mesh::trust::key::SecretKey;
 use baton_net::{BulkFrame, CONNECTED_ALREADY, Net, NetConfig, NetEvent, OPEN_WITHIN};
-use baton_protocol::id::{NodeId, ReleaseId};
-use baton_protocol::trust::key::SecretKey;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::time::timeout;
 

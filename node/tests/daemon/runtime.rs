@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 use baton_service::shim::Identity;
 use baton_service::shim::exec::{ExecError, News, ServiceHandle, ShimProgram};
 use baton_service::shim::message::{

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use baton_protocol::baton_toml::service::{fill, parse, variables};
+use baton_spec::service::{fill, parse, variables};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

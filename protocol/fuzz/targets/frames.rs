@@ -6,19 +6,19 @@
 
 use core::time::Duration;
 
-use baton_protocol::codec;
-use baton_protocol::fleet::command::Candidate;
-use baton_protocol::id::{BootId, Incarnation, LogIndex, MeshId, MeshName, NodeId};
-use baton_protocol::level::Level;
-use baton_protocol::machine::Machine as _;
-use baton_protocol::membership::ConnectionEvent;
+use baton_base::{codec};
+use baton_rollout::fleet::command::{Candidate};
+use baton_base::id::{BootId, Incarnation, LogIndex, MeshId, MeshName, NodeId};
+use baton_base::level::{Level};
+use baton_base::machine::{Machine as _};
+use baton_mesh::membership::{ConnectionEvent};
 use baton_protocol::node::{Input, Node, NodeConfig, Output};
-use baton_protocol::time::{Instant, UnixTime};
-use baton_protocol::trust::certificate::{Certificate, MemberRole, ServerRights};
-use baton_protocol::trust::founder;
-use baton_protocol::trust::key::SecretKey;
-use baton_protocol::trust::token::{Contacts, JoinToken, KnownVoters, Terms};
-use baton_protocol::wire::Message;
+use baton_base::time::{Instant, UnixTime};
+use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::{founder};
+use baton_mesh::trust::key::{SecretKey};
+use baton_mesh::trust::token::{Contacts, JoinToken, KnownVoters, Terms};
+use baton_protocol::wire::{Message};
 use libfuzzer_sys::fuzz_target;
 
 const TODAY: UnixTime = UnixTime(1_800_000_000);

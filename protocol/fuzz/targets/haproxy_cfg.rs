@@ -39,8 +39,8 @@ use balanced as view;
 
 use baton_files::saved;
 use balanced::{BalancerServer, BalancerView};
-use baton_protocol::fleet::policy::Strategy;
-use baton_protocol::slot::Slot;
+use baton_rollout::fleet::policy::{Strategy};
+use baton_rollout::slot::{Slot};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

@@ -2,11 +2,11 @@
 
 #![no_main]
 
-use baton_protocol::codec;
-use baton_protocol::consensus::CommittedEntry;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::signed_command::{OutsideOrder, SignedCommand, Statement};
-use baton_protocol::trust::takeover::SignedTakeover;
+use baton_base::{codec};
+use baton_mesh::consensus::{CommittedEntry};
+use baton_rollout::fleet::{Fleet};
+use baton_rollout::fleet::signed_command::{OutsideOrder, SignedCommand, Statement};
+use baton_mesh::trust::takeover::{SignedTakeover};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

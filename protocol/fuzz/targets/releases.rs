@@ -7,13 +7,14 @@ mod bulk_frame;
 #[path = "../../../node/service/src/check_request.rs"]
 mod check_request;
 
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::artifact::header::{Header, SignedHeader};
-use baton_protocol::artifact::manifest::Manifest;
-use baton_protocol::codec;
-use baton_protocol::id::{GroupName, MeshId};
-use baton_protocol::trust::credential::KnownCredentials;
-use baton_protocol::trust::release;
+use baton_release::header::{ReadHeader as _};
+use baton_release::header::{Header};
+use baton_mesh::signed_header::{SignedHeader};
+use baton_release::manifest::{Manifest};
+use baton_base::{codec};
+use baton_base::id::{GroupName, MeshId};
+use baton_mesh::trust::credential::{KnownCredentials};
+use baton_release::trust::{release};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

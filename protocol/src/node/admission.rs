@@ -2,13 +2,13 @@
 
 use core::time::Duration;
 
-use crate::fleet::command::{Candidate, Command};
-use crate::id::NodeId;
 use crate::node::Node;
 use crate::node::event::{Note, Output};
 use crate::node::requests::Asker;
-use crate::time::Instant;
 use crate::wire::Message;
+use baton_base::id::NodeId;
+use baton_base::time::Instant;
+use baton_rollout::fleet::command::{Candidate, Command};
 
 /// Pause after a refusal. The cause, such as a wrong clock or a name in use, may pass. Each attempt adds a log entry.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(30);

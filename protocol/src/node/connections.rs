@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::id::NodeId;
-use crate::machine::Machine as _;
-use crate::membership::{self, ConnectionCommand, ConnectionEvent};
 use crate::node::Node;
 use crate::node::event::Output;
 use crate::node::sessions::{Denied, SessionTrust};
-use crate::time::Instant;
-use crate::trust::certificate::Certificate;
+use crate::replica;
 use crate::wire::Message;
-use crate::{consensus, replica, swarm};
+use baton_base::id::NodeId;
+use baton_base::machine::Machine as _;
+use baton_base::time::Instant;
+use baton_mesh::membership::{self, ConnectionCommand, ConnectionEvent};
+use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::{consensus, swarm};
 
 impl Node {
     pub(super) fn take_connection(&mut self, now: Instant, event: ConnectionEvent) {

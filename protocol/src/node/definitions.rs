@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::fleet::command::Command;
-use crate::fleet::settings::definition::LocalDefinition;
-use crate::id::GroupName;
 use crate::node::Node;
-use crate::slot::Slot;
-use crate::time::Instant;
+use baton_base::id::GroupName;
+use baton_base::time::Instant;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::settings::definition::LocalDefinition;
+use baton_rollout::slot::Slot;
 
 impl Node {
     /// Returns for each slot of a group whether it is to give up its port.

@@ -1,45 +1,45 @@
 //! Inputs and outputs of a [`Node`](super::Node), and the requests of people.
 
-use crate::agent::balancer::BalancerStatus;
-use crate::agent::controller::ServiceAction;
-use crate::agent::gates::{GateResult, Measurement};
-use crate::agent::jobs::{JobAction, Leftover};
-use crate::agent::releases::{StoreCommand, StoreEvent};
-use crate::agent::remark::Remark;
-use crate::agent::removed_groups::Remains;
-use crate::agent::service::ServiceEvent;
-use crate::agent::task::TaskAction;
-use crate::agent::visit::Site;
-use crate::agent::visit::real_site::{SiteOrder, SiteVisit};
-use crate::agent::worker_orders::WorkerOrder;
-use crate::artifact::header::SignedHeader;
-use crate::disk::{Batch, Token};
-use crate::fleet::balancers::CertificateReport;
-use crate::fleet::command::{Direction, Order};
-use crate::fleet::job::RunId;
-use crate::fleet::maintenance::{MaintenanceKind, WorkState};
-use crate::fleet::policy::PolicyChange;
-use crate::fleet::settings::definition::{Builder, Domains, Layout};
-use crate::fleet::settings::lines::LinesOrder;
-use crate::fleet::settings::newcomers::ParityReport;
-use crate::fleet::settings::revision::Change;
-use crate::fleet::signed_command::OutsideOrder;
-use crate::fleet::suspension::Closure;
-use crate::fleet::task::TaskOutcome;
-use crate::fleet::way_back::RollbackLimits;
-use crate::id::{
+use crate::node::settings::Offer;
+use baton_base::disk::{Batch, Token};
+use baton_base::id::{
     GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, NodeId, NodeName, PermitId, ReleaseId,
     RequestId, RolloutId, TaskName,
 };
-use crate::level::Level;
-use crate::membership::{Address, ConnectionCommand, ConnectionEvent};
-use crate::node::settings::Offer;
-use crate::slot::InstanceName;
-use crate::swarm::{TransferCommand, TransferEvent};
-use crate::time::UnixTime;
-use crate::trust::certificate::{ServerRights, SignedGrant};
-use crate::trust::credential::SignedCredential;
-use crate::trust::takeover::SignedTakeover;
+use baton_base::level::Level;
+use baton_base::time::UnixTime;
+use baton_mesh::membership::{Address, ConnectionCommand, ConnectionEvent};
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::swarm::{TransferCommand, TransferEvent};
+use baton_mesh::trust::certificate::{ServerRights, SignedGrant};
+use baton_mesh::trust::credential::SignedCredential;
+use baton_mesh::trust::takeover::SignedTakeover;
+use baton_rollout::agent::balancer::BalancerStatus;
+use baton_rollout::agent::controller::ServiceAction;
+use baton_rollout::agent::gates::{GateResult, Measurement};
+use baton_rollout::agent::jobs::{JobAction, Leftover};
+use baton_rollout::agent::releases::{StoreCommand, StoreEvent};
+use baton_rollout::agent::remark::Remark;
+use baton_rollout::agent::removed_groups::Remains;
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::agent::task::TaskAction;
+use baton_rollout::agent::visit::Site;
+use baton_rollout::agent::visit::real_site::{SiteOrder, SiteVisit};
+use baton_rollout::agent::worker_orders::WorkerOrder;
+use baton_rollout::fleet::balancers::CertificateReport;
+use baton_rollout::fleet::command::{Direction, Order};
+use baton_rollout::fleet::job::RunId;
+use baton_rollout::fleet::maintenance::{MaintenanceKind, WorkState};
+use baton_rollout::fleet::policy::PolicyChange;
+use baton_rollout::fleet::settings::definition::{Builder, Domains, Layout};
+use baton_rollout::fleet::settings::lines::LinesOrder;
+use baton_rollout::fleet::settings::newcomers::ParityReport;
+use baton_rollout::fleet::settings::revision::Change;
+use baton_rollout::fleet::signed_command::OutsideOrder;
+use baton_rollout::fleet::suspension::Closure;
+use baton_rollout::fleet::task::TaskOutcome;
+use baton_rollout::fleet::way_back::RollbackLimits;
+use baton_rollout::slot::InstanceName;
 
 /// Event that the driver reports to a node.
 #[derive(Clone, Debug)]
@@ -222,7 +222,7 @@ pub enum Note {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Gives one of the commands that carry out a group's document.
-    EditGroup(Box<crate::fleet::command::Command>),
+    EditGroup(Box<baton_rollout::fleet::command::Command>),
     /// Defines a group, or adds to its definition.
     DefineGroup {
         /// Group to define.
@@ -238,7 +238,7 @@ pub enum Operation {
         /// Domains in place of the present ones.
         domains: Option<Domains>,
         /// Outer balancer in place of the present one.
-        behind: Option<crate::behind::Behind>,
+        behind: Option<baton_rollout::behind::Behind>,
         /// Further paths in containers whose databases may be discarded; an empty set revokes all.
         disposable: Option<std::collections::BTreeSet<String>>,
         /// Person who gives the order.

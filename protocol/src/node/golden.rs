@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::agent::journal::{Journal, JournalStep};
-use crate::codec;
-use crate::disk::Key;
-use crate::id::{Incarnation, LogIndex, NodeId, PermitId, ReleaseId};
-use crate::membership::Address;
-use crate::trust::key::SecretKey;
+use baton_base::codec;
+use baton_base::disk::Key;
+use baton_base::id::{Incarnation, LogIndex, NodeId, PermitId, ReleaseId};
+use baton_mesh::membership::Address;
+use baton_mesh::trust::key::SecretKey;
+use baton_rollout::agent::journal::{Journal, JournalStep};
 
 fn address_book() -> BTreeMap<NodeId, Vec<Address>> {
     let node = NodeId(SecretKey::from_seed([1; 32]).public());

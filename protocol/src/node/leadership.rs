@@ -2,22 +2,22 @@
 
 use core::time::Duration;
 
-use crate::agent;
-use crate::agent::balancer::TrafficUpdate;
-use crate::agent::report::Report;
-use crate::agent::visit::VisitWord;
-use crate::consensus::VoterRole;
-use crate::coordinator::{self, Coordinator};
-use crate::gossip::{self, Head};
-use crate::id::{GroupName, NodeId, PermitId, Round, Term};
-use crate::machine::Machine as _;
-use crate::membership;
 use crate::node::Node;
 use crate::node::event::{Note, Output};
 use crate::node::updates::PendingUpdates;
 use crate::replica;
-use crate::time::{Instant, UnixTime};
 use crate::wire::Message;
+use baton_base::id::{GroupName, NodeId, PermitId, Round, Term};
+use baton_base::machine::Machine as _;
+use baton_base::time::{Instant, UnixTime};
+use baton_mesh::consensus::VoterRole;
+use baton_mesh::gossip::{self, Head};
+use baton_mesh::membership;
+use baton_rollout::agent;
+use baton_rollout::agent::balancer::TrafficUpdate;
+use baton_rollout::agent::report::Report;
+use baton_rollout::agent::visit::VisitWord;
+use baton_rollout::coordinator::{self, Coordinator};
 
 /// Time after which a silent leader counts as unknown. A leader asks every member each second or two.
 const LEADER_SILENT_AFTER: Duration = Duration::from_secs(10);

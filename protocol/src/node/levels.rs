@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 
 use core::time::Duration;
 
-use crate::codec;
-use crate::consensus::{CommittedEntry, Voter};
-use crate::fleet::command::Command;
-use crate::fleet::level::Rise;
-use crate::fleet::signed_command::{LogCommand, SignedCommand};
-use crate::id::NodeId;
-use crate::level::Level;
-use crate::mutant::{self, Mutant};
 use crate::node::Node;
-use crate::time::{Instant, UnixTime};
 use crate::wire::Message;
+use baton_base::codec;
+use baton_base::id::NodeId;
+use baton_base::level::Level;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::{Instant, UnixTime};
+use baton_mesh::consensus::{CommittedEntry, Voter};
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::level::Rise;
+use baton_rollout::fleet::signed_command::{LogCommand, SignedCommand};
 
 /// Seconds from the upgrade of the last member until the level rises by itself: a week, in which people can go back.
 pub const RISES_AFTER: u64 = 7 * 24 * 60 * 60;

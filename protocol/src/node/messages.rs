@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use crate::agent;
-use crate::codec;
-use crate::consensus;
-use crate::gossip;
-use crate::id::{NodeId, ServiceName};
-use crate::level::Level;
-use crate::limits::CONTROL_FRAME_BYTES_MAX;
-use crate::machine::Machine as _;
-use crate::membership;
 use crate::node::Node;
 use crate::node::event::Output;
 use crate::node::sessions::SessionTrust;
 use crate::replica;
-use crate::swarm::{self, ObjectId, SwarmMessage};
-use crate::time::Instant;
-use crate::trust::certificate::MemberRole;
-use crate::trust::credential::Scope;
 use crate::wire::Message;
+use baton_base::codec;
+use baton_base::id::{NodeId, ServiceName};
+use baton_base::level::Level;
+use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
+use baton_base::machine::Machine as _;
+use baton_base::time::Instant;
+use baton_mesh::consensus;
+use baton_mesh::gossip;
+use baton_mesh::membership;
+use baton_mesh::swarm::{self, ObjectId, SwarmMessage};
+use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::credential::Scope;
+use baton_rollout::agent;
 
 impl Node {
     pub(super) fn send(&mut self, to: NodeId, message: &Message) {

@@ -1,28 +1,28 @@
 //! Requests of people, and their answers.
 
-use crate::codec;
-use crate::fleet::Applied;
-use crate::fleet::balancers::BalancerCommand;
-use crate::fleet::command::{Command, Direction, NewRollout};
-use crate::fleet::departure::Departure;
-use crate::fleet::event::{Event, Refusal};
-use crate::fleet::group::Group;
-use crate::fleet::level::Rise;
-use crate::fleet::removed_group::GroupRemoval;
-use crate::fleet::repetition::Repetition;
-use crate::fleet::rollout::Rollout;
-use crate::fleet::settings::SettingsCommand;
-use crate::fleet::settings::definition::{Builder, Definition, DefinitionOrder};
-use crate::fleet::way_back::LimitsOrder;
-use crate::id::{Generation, GroupName, NodeId, NodeName, RequestId};
-use crate::level::Level;
-use crate::mutant::{self, Mutant};
 use crate::node::Node;
 use crate::node::event::{Answer, Failure, Operation, Output};
 use crate::node::outside_orders::Outsider;
 use crate::node::requests::{Asker, Pending};
-use crate::time::Instant;
-use crate::trust::credential::Signer;
+use baton_base::codec;
+use baton_base::id::{Generation, GroupName, NodeId, NodeName, RequestId};
+use baton_base::level::Level;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+use baton_mesh::trust::credential::Signer;
+use baton_rollout::fleet::Applied;
+use baton_rollout::fleet::balancers::BalancerCommand;
+use baton_rollout::fleet::command::{Command, Direction, NewRollout};
+use baton_rollout::fleet::departure::Departure;
+use baton_rollout::fleet::event::{Event, Refusal};
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::level::Rise;
+use baton_rollout::fleet::removed_group::GroupRemoval;
+use baton_rollout::fleet::repetition::Repetition;
+use baton_rollout::fleet::rollout::Rollout;
+use baton_rollout::fleet::settings::SettingsCommand;
+use baton_rollout::fleet::settings::definition::{Builder, Definition, DefinitionOrder};
+use baton_rollout::fleet::way_back::LimitsOrder;
 
 impl Node {
     /// Returns the answer to an order that needs a higher level. A node that has just started without a saved state knows no level.
@@ -264,7 +264,7 @@ impl Node {
             known.sort_unstable();
             Failure::Refused(format!(
                 "there is no node {name}. The mesh has {}",
-                crate::text::shorten(&known.join(", "), 300)
+                baton_base::text::shorten(&known.join(", "), 300)
             ))
         })
     }

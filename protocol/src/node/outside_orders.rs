@@ -1,17 +1,17 @@
 //! Orders that come from outside the mesh, for example from a CI system. This node drafts the order, the operator's key
 //! signs it elsewhere, and this node gives it. So the key never comes here.
 
-use crate::codec;
-use crate::fleet::authority::Authority;
-use crate::fleet::command::{Command, Direction, NewRollout, Order};
-use crate::fleet::signed_command::{OperatorSignature, OutsideOrder, Statement};
-use crate::id::{GroupName, ReleaseId, RequestId};
-use crate::level::Level;
 use crate::node::Node;
 use crate::node::event::{Failure, Operation, Output};
 use crate::node::requests::Asker;
-use crate::time::Instant;
-use crate::trust::credential::Credential;
+use baton_base::codec;
+use baton_base::id::{GroupName, ReleaseId, RequestId};
+use baton_base::level::Level;
+use baton_base::time::Instant;
+use baton_mesh::trust::credential::Credential;
+use baton_rollout::fleet::authority::Authority;
+use baton_rollout::fleet::command::{Command, Direction, NewRollout, Order};
+use baton_rollout::fleet::signed_command::{OperatorSignature, OutsideOrder, Statement};
 
 /// First request number of drafts. The numbers of this node's own requests stay below.
 const FIRST_DRAFT: u64 = 1 << 63;

@@ -1,13 +1,13 @@
 //! Voter of this node: when it starts, and when it stops for good.
 
-use crate::consensus::{self, Voter, VoterRole};
-use crate::coordinator::voters::VoterStep;
-use crate::disk::{Key, Write};
-use crate::id::{LogIndex, NodeId, VoterId};
-use crate::machine::Machine as _;
 use crate::node::{Node, Owner};
-use crate::time::Instant;
 use crate::wire::Message;
+use baton_base::disk::{Key, Write};
+use baton_base::id::{LogIndex, NodeId, VoterId};
+use baton_base::machine::Machine as _;
+use baton_base::time::Instant;
+use baton_mesh::consensus::{self, Voter, VoterRole};
+use baton_rollout::coordinator::voters::VoterStep;
 
 impl Node {
     /// Starts the voter that the log has allotted to this node, or stops a voter that the log no longer has.

@@ -1,21 +1,20 @@
-//! [Portions](crate::artifact::portion) on their way: the seed offers them one after the other, and the swarm carries them.
+//! [Portions](baton_release::portion) on their way: the seed offers them one after the other, and the swarm carries them.
 //!
 //! They only save time. A node that misses or refuses one gets the chunks with the release, so nothing here is repeated or stored.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::agent::releases::StoreCommand;
-use crate::artifact::portion::{Portion, PortionCommand, PortionEvent, QUOTA_BYTES, SignedPortion};
-use crate::id::{NodeId, ReleaseId, ServiceName};
-use crate::level::Level;
-use crate::machine::Machine as _;
-use crate::mutant::{self, Mutant};
 use crate::node::{Node, Output};
-use crate::swarm::{self, Bitmap, ObjectId, Part, Want};
-use crate::time::Instant;
-use crate::trust;
 use crate::wire::Message;
+use baton_base::id::{NodeId, ReleaseId, ServiceName};
+use baton_base::level::Level;
+use baton_base::machine::Machine as _;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+use baton_mesh::swarm::{self, Bitmap, ObjectId, Part, Want};
+use baton_release::portion::{Portion, PortionCommand, PortionEvent, QUOTA_BYTES, SignedPortion};
+use baton_rollout::agent::releases::StoreCommand;
 
 /// Portions that a seed has offered and not sent yet. The offers thus follow the link, and not the disk.
 const UNSENT_MAX: usize = 4;
@@ -69,7 +68,7 @@ impl Node {
     pub(super) fn take_portion(&mut self, now: Instant, from: NodeId, signed: &SignedPortion) {
         let known = self.fleet().credentials();
         if let Some(portion) =
-            trust::portion::verify(signed, self.config.mesh, known, self.wall_clock)
+            baton_release::trust::portion::verify(signed, self.config.mesh, known, self.wall_clock)
             && portion.seed == from
             && self.config.bandwidth.download.is_none()
             && self.agent.awaits_successor(&portion.service, portion.base)

@@ -1,20 +1,20 @@
 //! Proposals: commands on their way into the log.
 
-use crate::agent;
-use crate::codec;
-use crate::consensus;
-use crate::fleet::authority::Authority;
-use crate::fleet::command::{CloseProof, Command};
-use crate::fleet::signed_command::{LogCommand, SignedCommand};
-use crate::id::{LogIndex, NodeId};
-use crate::level::Level;
-use crate::machine::Machine as _;
-use crate::mutant::{self, Mutant};
 use crate::node::Node;
 use crate::node::outside_orders::Outsider;
 use crate::node::requests::OWN;
-use crate::time::Instant;
 use crate::wire::Message;
+use baton_base::codec;
+use baton_base::id::{LogIndex, NodeId};
+use baton_base::level::Level;
+use baton_base::machine::Machine as _;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+use baton_mesh::consensus;
+use baton_rollout::agent;
+use baton_rollout::fleet::authority::Authority;
+use baton_rollout::fleet::command::{CloseProof, Command};
+use baton_rollout::fleet::signed_command::{LogCommand, SignedCommand};
 
 impl Node {
     /// Proposes a command that this node gives on its own behalf. See [`Self::request`].
@@ -105,8 +105,10 @@ impl Node {
             coordinator.unseat(now, self.replica.fleet(), node)?;
             return Err("the other voters are taking over from it".to_owned());
         }
-        if let Command::Balancers(crate::fleet::balancers::BalancerCommand::Off { node, .. }) =
-            command
+        if let Command::Balancers(baton_rollout::fleet::balancers::BalancerCommand::Off {
+            node,
+            ..
+        }) = command
             && self
                 .replica
                 .fleet()

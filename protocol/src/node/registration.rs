@@ -2,21 +2,21 @@
 
 use core::time::Duration;
 
-use crate::agent;
-use crate::agent::service::ServiceEvent;
-use crate::fleet::command::Command;
-use crate::fleet::event::Refusal;
-use crate::fleet::group::{Group, Ports};
-use crate::fleet::maintenance::WorkState;
-use crate::id::GroupName;
-use crate::level::Level;
-use crate::machine::Machine as _;
-use crate::mutant::{self, Mutant};
 use crate::node::Node;
 use crate::node::event::{Note, Output};
-use crate::slot::Slot;
-use crate::swarm::{ObjectId, Part};
-use crate::time::Instant;
+use baton_base::id::GroupName;
+use baton_base::level::Level;
+use baton_base::machine::Machine as _;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+use baton_mesh::swarm::{ObjectId, Part};
+use baton_rollout::agent;
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::event::Refusal;
+use baton_rollout::fleet::group::{Group, Ports};
+use baton_rollout::fleet::maintenance::WorkState;
+use baton_rollout::slot::Slot;
 
 /// Interval at which the node repeats facts about itself that the log does not have yet.
 const REPEAT_EVERY: Duration = Duration::from_secs(1);

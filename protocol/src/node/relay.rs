@@ -9,17 +9,17 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::artifact::header::Signature;
-use crate::codec;
-use crate::consensus::CommittedEntry;
-use crate::id::{LogIndex, MeshId, NodeId};
-use crate::limits::CONTROL_FRAME_BYTES_MAX;
-use crate::machine::Machine as _;
 use crate::node::Node;
 use crate::replica::{self, LogMessage};
-use crate::time::Instant;
-use crate::trust::key::{self, SecretKey, SignaturePurpose};
 use crate::wire::Message;
+use baton_base::codec;
+use baton_base::id::{LogIndex, MeshId, NodeId};
+use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
+use baton_base::machine::Machine as _;
+use baton_base::time::Instant;
+use baton_mesh::consensus::CommittedEntry;
+use baton_mesh::trust::key::Signature;
+use baton_mesh::trust::key::{self, SecretKey, SignaturePurpose};
 
 /// Number of batches that are kept for the neighbors: those of several seconds.
 const KEPT_MAX: usize = 16;

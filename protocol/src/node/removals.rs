@@ -5,18 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec;
-use crate::disk::Key;
-use crate::fleet::command::Command;
-use crate::fleet::signed_command::SignedCommand;
-use crate::id::NodeId;
-use crate::level::Level;
 use crate::node::event::Failure;
 use crate::node::requests::OWN;
 use crate::node::sessions::Denied;
 use crate::node::{Node, Owner};
-use crate::time::Instant;
 use crate::wire::Message;
+use baton_base::codec;
+use baton_base::disk::Key;
+use baton_base::id::NodeId;
+use baton_base::level::Level;
+use baton_base::time::Instant;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::signed_command::SignedCommand;
 
 /// Maximum number of orders that wait for the log. Further servers are removed by the log alone.
 const REMOVALS_MAX: usize = 64;

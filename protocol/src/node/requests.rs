@@ -5,10 +5,10 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use crate::fleet::command::Command;
-use crate::id::{LogIndex, NodeId, RequestId};
 use crate::node::outside_orders::Outsider;
-use crate::time::Instant;
+use baton_base::id::{LogIndex, NodeId, RequestId};
+use baton_base::time::Instant;
+use baton_rollout::fleet::command::Command;
 
 /// Interval at which a request is repeated.
 const REPEAT: Duration = Duration::from_millis(1000);

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::fleet::Fleet;
-use crate::id::{MeshId, NodeId};
-use crate::limits::NODES_MAX;
-use crate::trust::certificate::Certificate;
-use crate::trust::chain;
-use crate::trust::token::KnownVoters;
+use baton_base::id::{MeshId, NodeId};
+use baton_base::limits::NODES_MAX;
+use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::chain;
+use baton_mesh::trust::token::KnownVoters;
+use baton_rollout::fleet::Fleet;
 
 /// Maximum number of connections. All members connect to the leader. Further connections are closed.
 const SESSIONS_MAX: usize = NODES_MAX;

@@ -4,22 +4,24 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::domain::Domain;
-use crate::fleet::closed::ClosedLater;
-use crate::fleet::command::Command;
-use crate::fleet::event::Refusal;
-use crate::fleet::settings::edit::Edit;
-use crate::fleet::settings::keys::Secret;
-use crate::fleet::settings::lines::Lines;
-use crate::fleet::settings::{BuildComparison, BuildVariables, SettingsCommand, WantedSettings};
-use crate::id::NodeId;
-use crate::id::{GroupName, ReleaseId, RevisionId};
-use crate::level::Level;
 use crate::node::Node;
 use crate::node::event::Output;
-use crate::time::Instant;
-use crate::trust::credential::Signer;
-use crate::trust::key::SecretKey;
+use baton_base::id::NodeId;
+use baton_base::id::{GroupName, ReleaseId, RevisionId};
+use baton_base::level::Level;
+use baton_base::time::Instant;
+use baton_mesh::trust::credential::Signer;
+use baton_mesh::trust::key::SecretKey;
+use baton_rollout::domain::Domain;
+use baton_rollout::fleet::closed::ClosedLater;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::event::Refusal;
+use baton_rollout::fleet::settings::edit::Edit;
+use baton_rollout::fleet::settings::keys::Secret;
+use baton_rollout::fleet::settings::lines::Lines;
+use baton_rollout::fleet::settings::{
+    BuildComparison, BuildVariables, SettingsCommand, WantedSettings,
+};
 
 /// Time between the turns of two servers to pass a key on. Usually the first one does, and the others have nothing left to do.
 const TURN: Duration = Duration::from_secs(1);

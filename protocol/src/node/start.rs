@@ -3,23 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::artifact::header::ReadHeader as _;
-use crate::consensus::{self, TakeoverStart, Voter, VoterRole};
-use crate::disk::{Key, Value};
-use crate::fleet::Fleet;
-use crate::fleet::command::{Candidate, Command};
-use crate::fleet::group::Ports;
-use crate::fleet::signed_command::{Author, LogCommand};
-use crate::gossip::Gossip;
-use crate::id::{
-    BootId, GateName, GroupName, Incarnation, LogIndex, MeshId, MeshName, NodeId, NodeName, Term,
-    VoterId, ZoneName,
-};
-use crate::level::Level;
-use crate::limits::LOG_TAIL_ENTRIES;
-use crate::machine::Machine as _;
-use crate::membership::{self, Address, Membership};
-use crate::mutant::{self, Mutant};
 use crate::node::admission::Application;
 use crate::node::levels::Levels;
 use crate::node::registration::Registration;
@@ -33,16 +16,34 @@ use crate::node::voters::VoterSearch;
 use crate::node::whereabouts::Whereabouts;
 use crate::node::{Node, Owner};
 use crate::replica::Replica;
-use crate::rng::Rng;
 use crate::state::ReplicatedState;
-use crate::swarm::{self, Swarm};
-use crate::time::{Instant, UnixTime};
-use crate::trust::certificate::Certificate;
-use crate::trust::credential::Signer;
-use crate::trust::key::SecretKey;
-use crate::trust::takeover::SignedTakeover;
-use crate::trust::token::KnownVoters;
-use crate::{agent, codec};
+use baton_base::codec;
+use baton_base::disk::{Key, Value};
+use baton_base::id::{
+    BootId, GateName, GroupName, Incarnation, LogIndex, MeshId, MeshName, NodeId, NodeName, Term,
+    VoterId, ZoneName,
+};
+use baton_base::level::Level;
+use baton_base::limits::LOG_TAIL_ENTRIES;
+use baton_base::machine::Machine as _;
+use baton_base::mutant::{self, Mutant};
+use baton_base::rng::Rng;
+use baton_base::time::{Instant, UnixTime};
+use baton_mesh::consensus::{self, TakeoverStart, Voter, VoterRole};
+use baton_mesh::gossip::Gossip;
+use baton_mesh::membership::{self, Address, Membership};
+use baton_mesh::swarm::{self, Swarm};
+use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::credential::Signer;
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::takeover::SignedTakeover;
+use baton_mesh::trust::token::KnownVoters;
+use baton_release::header::ReadHeader as _;
+use baton_rollout::agent;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::{Candidate, Command};
+use baton_rollout::fleet::group::Ports;
+use baton_rollout::fleet::signed_command::{Author, LogCommand};
 
 /// Id of the first voter. No `AllotVoter` entry can have this index, as `Found` is entry 2 at the earliest.
 const FIRST_VOTER: VoterId = VoterId(1);
@@ -111,7 +112,7 @@ impl NodeConfig {
     fn follow(&mut self, takeover: Option<&SignedTakeover>) {
         let takeover = takeover.and_then(|signed| signed.verify(self.mesh).ok());
         if let Some(takeover) = takeover.filter(|takeover| takeover.at > self.voters.as_of) {
-            self.voters = takeover.voters();
+            self.voters = super::takeover::voters_of(&takeover);
         }
     }
 
@@ -296,7 +297,7 @@ impl Node {
             settings: LocalSettings::default(),
             pending_updates: PendingUpdates::all(),
             tokens: BTreeMap::new(),
-            last_token: crate::disk::Token::default(),
+            last_token: baton_base::disk::Token::default(),
             outputs: std::collections::VecDeque::new(),
             kept_entries: stored.entries,
             incarnation,

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::agent::journal::Journal;
-use crate::codec::{self, DecodeError};
-use crate::consensus::RestoreError;
-use crate::disk::{Key, Value};
-use crate::fleet::Fleet;
-use crate::id::{GroupName, Incarnation, LogIndex, PermitId};
 use crate::node::removals::Orders;
 use crate::state::ReplicatedState;
-use crate::trust::takeover::SignedTakeover;
+use baton_base::codec::{self, DecodeError};
+use baton_base::disk::{Key, Value};
+use baton_base::id::{GroupName, Incarnation, LogIndex, PermitId};
+use baton_mesh::consensus::RestoreError;
+use baton_mesh::trust::takeover::SignedTakeover;
+use baton_rollout::agent::journal::Journal;
+use baton_rollout::fleet::Fleet;
 
 /// Reason why the disk cannot be used. Nothing was changed on it.
 #[derive(Debug, thiserror::Error)]

@@ -2,27 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use crate::codec;
-use crate::consensus::{TakeoverStart, Voter, VoterConfig};
-use crate::disk::Key;
-use crate::fleet::command::Command;
-use crate::fleet::signed_command::LogCommand;
-use crate::id::{LogIndex, NodeId, RequestId, Term, VoterId};
-use crate::machine::Machine as _;
 use crate::node::event::{Failure, Output};
 use crate::node::requests::Asker;
 use crate::node::{Node, Owner};
 use crate::replica;
-use crate::time::Instant;
-use crate::trust::takeover::{SignedTakeover, Takeover};
-use crate::trust::token::KnownVoters;
 use crate::wire::Message;
+use baton_base::codec;
+use baton_base::disk::Key;
+use baton_base::id::{LogIndex, NodeId, RequestId, Term, VoterId};
+use baton_base::machine::Machine as _;
+use baton_base::time::Instant;
+use baton_mesh::consensus::{TakeoverStart, Voter, VoterConfig};
+use baton_mesh::trust::takeover::{SignedTakeover, Takeover};
+use baton_mesh::trust::token::KnownVoters;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::signed_command::LogCommand;
 
-impl Takeover {
-    /// Returns the voters that all servers with an older state believe.
-    pub(super) fn voters(&self) -> KnownVoters {
-        KnownVoters { as_of: self.at, nodes: vec![self.voter] }
-    }
+/// Returns the voters that all servers with an older state believe.
+pub(super) fn voters_of(takeover: &Takeover) -> KnownVoters {
+    KnownVoters { as_of: takeover.at, nodes: vec![takeover.voter] }
 }
 
 impl Node {
@@ -179,7 +177,7 @@ impl Node {
 
     /// Believes only the voter of a takeover until this node has its state.
     fn believe(&mut self, now: Instant, takeover: &Takeover) {
-        self.config.voters = takeover.voters();
+        self.config.voters = voters_of(takeover);
         self.leader_term = Term(0);
         self.set_leader(now, None);
     }

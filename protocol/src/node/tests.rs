@@ -2,23 +2,23 @@
 
 use core::time::Duration;
 
-use crate::codec;
-use crate::fleet::command::Command;
-use crate::fleet::group::Ports;
-use crate::id::{BootId, Incarnation, LogIndex, MeshId, NodeId, RequestId};
-use crate::level::Level;
-use crate::limits::LOG_TAIL_ENTRIES;
-use crate::machine::Machine as _;
-use crate::membership::ConnectionEvent;
 use crate::node::event::{Input, Note, Output};
 use crate::node::requests::Asker;
 use crate::node::{Node, NodeConfig};
-use crate::swarm::{Bandwidth, Pace};
-use crate::time::{Instant, UnixTime};
-use crate::trust::certificate::{Certificate, MemberRole, ServerRights};
-use crate::trust::key::SecretKey;
-use crate::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
 use crate::wire::Message;
+use baton_base::codec;
+use baton_base::id::{BootId, Incarnation, LogIndex, MeshId, NodeId, RequestId};
+use baton_base::level::Level;
+use baton_base::limits::LOG_TAIL_ENTRIES;
+use baton_base::machine::Machine as _;
+use baton_base::time::{Instant, UnixTime};
+use baton_mesh::membership::ConnectionEvent;
+use baton_mesh::swarm::{Bandwidth, Pace};
+use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::group::Ports;
 
 mod attacks;
 mod levels;

@@ -1,20 +1,20 @@
 //! Changes of the replicated state that the machines of this node have not been told yet.
 
-use crate::agent;
-use crate::agent::desired_state::DesiredState;
-use crate::coordinator;
-use crate::fleet::Applied;
-use crate::fleet::event::Event;
-use crate::fleet::group::Group;
-use crate::id::{NodeId, RolloutId};
-use crate::machine::Machine as _;
 use crate::node::Node;
 use crate::node::event::{Note, Output};
 use crate::node::operations;
 use crate::node::requests::{Asker, OWN};
-use crate::swarm;
-use crate::time::Instant;
 use crate::wire::Message;
+use baton_base::id::{NodeId, RolloutId};
+use baton_base::machine::Machine as _;
+use baton_base::time::Instant;
+use baton_mesh::swarm;
+use baton_rollout::agent;
+use baton_rollout::agent::desired_state::DesiredState;
+use baton_rollout::coordinator;
+use baton_rollout::fleet::Applied;
+use baton_rollout::fleet::event::Event;
+use baton_rollout::fleet::group::Group;
 
 /// Machines that must be told. In a large mesh, most entries are about permits of other nodes.
 #[derive(Clone, Copy, Debug, Default)]

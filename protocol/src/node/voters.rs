@@ -6,12 +6,12 @@
 
 use core::time::Duration;
 
-use crate::consensus::Voter;
-use crate::id::NodeId;
-use crate::machine::Machine as _;
-use crate::membership;
 use crate::node::Node;
-use crate::time::Instant;
+use baton_base::id::NodeId;
+use baton_base::machine::Machine as _;
+use baton_base::time::Instant;
+use baton_mesh::consensus::Voter;
+use baton_mesh::membership;
 
 /// Time that a node waits for a connection to one voter before it tries the next one.
 const NEXT_VOTER_AFTER: Duration = Duration::from_secs(5);

@@ -6,17 +6,17 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use crate::codec;
-use crate::disk::Key;
-use crate::fleet::roster::{ADDRESSES_MAX, Member};
-use crate::id::NodeId;
-use crate::level::Level;
-use crate::machine::Machine as _;
-use crate::membership::{self, Address};
 use crate::node::event::{Note, Output};
 use crate::node::{Node, Owner};
-use crate::time::Instant;
 use crate::wire::Message;
+use baton_base::codec;
+use baton_base::disk::Key;
+use baton_base::id::NodeId;
+use baton_base::level::Level;
+use baton_base::machine::Machine as _;
+use baton_base::time::Instant;
+use baton_mesh::membership::{self, Address};
+use baton_rollout::fleet::roster::{ADDRESSES_MAX, Member};
 
 /// Pause between two searches for the daemon with the later incarnation.
 const SEEK_EVERY: Duration = Duration::from_secs(5);

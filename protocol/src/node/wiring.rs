@@ -1,25 +1,24 @@
 //! Wiring: passes the outputs of each machine to the inputs of the others, or to the driver.
 
-use crate::agent;
-use crate::artifact::header::SignedHeader;
-use crate::consensus::{self, Voter, VoterRole};
-use crate::coordinator::{self, Coordinator};
-use crate::disk::Key;
-use crate::gossip;
-use crate::id::{LogIndex, ReleaseId};
-use crate::level::Level;
-use crate::machine::Machine as _;
-use crate::membership;
 use crate::node::event::{Note, Output};
 use crate::node::requests::OWN;
 use crate::node::start::swarm_zone;
 use crate::node::updates::PendingUpdates;
 use crate::node::{Node, Owner};
 use crate::replica;
-use crate::swarm::{self, ObjectId, Part, TransferCommand, TransferEvent};
-use crate::time::Instant;
-use crate::trust;
 use crate::wire::Message;
+use baton_base::disk::Key;
+use baton_base::id::{LogIndex, ReleaseId};
+use baton_base::level::Level;
+use baton_base::machine::Machine as _;
+use baton_base::time::Instant;
+use baton_mesh::consensus::{self, Voter, VoterRole};
+use baton_mesh::gossip;
+use baton_mesh::membership;
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::swarm::{self, ObjectId, Part, TransferCommand, TransferEvent};
+use baton_rollout::agent;
+use baton_rollout::coordinator::{self, Coordinator};
 
 impl Node {
     /// Passes every waiting output to its receiver. Returns whether there was any.
@@ -92,7 +91,8 @@ impl Node {
         let release = header.id();
         let known = self.fleet().credentials();
         let is_readable = Level::of_frame(&header.bytes) <= self.fleet().level();
-        let keep = is_readable && trust::release::verify(&header, self.config.mesh, known).is_ok();
+        let keep = is_readable
+            && baton_release::trust::release::verify(&header, self.config.mesh, known).is_ok();
         self.gossip.handle(now, gossip::Input::Verdict { release, keep });
         if keep {
             self.agent.handle(now, agent::Input::Heard(header));

@@ -5,13 +5,13 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::consensus::CommittedEntry;
-use crate::fleet::Applied;
-use crate::fleet::event::Event;
-use crate::id::{LogIndex, NodeId};
-use crate::membership::FULL_MESH_MAX;
 use crate::replica::{LogMessage, Output, first_that_fit};
-use crate::time::Instant;
+use baton_base::id::{LogIndex, NodeId};
+use baton_base::time::Instant;
+use baton_mesh::consensus::CommittedEntry;
+use baton_mesh::membership::FULL_MESH_MAX;
+use baton_rollout::fleet::Applied;
+use baton_rollout::fleet::event::Event;
 
 /// Batching delay in a large mesh for entries that change only permits. Each batch costs every node a request to a neighbor and the
 /// check of a signature.
@@ -103,8 +103,8 @@ fn frames(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::PermitId;
-    use crate::limits::COMMAND_BYTES_MAX;
+    use baton_base::id::PermitId;
+    use baton_base::limits::COMMAND_BYTES_MAX;
 
     const NOW: Instant = Instant::ZERO;
 

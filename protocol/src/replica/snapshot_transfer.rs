@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{ANSWER_WITHIN, LogMessage, Output, Replica};
-use crate::id::{ChunkHash, LogIndex, NodeId};
-use crate::limits::SNAPSHOT_PIECE_BYTES;
-use crate::time::Instant;
+use baton_base::id::{ChunkHash, LogIndex, NodeId};
+use baton_base::limits::SNAPSHOT_PIECE_BYTES;
+use baton_base::time::Instant;
 
 /// Maximum size of a snapshot that is fetched, in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 256 * 1024 * 1024;

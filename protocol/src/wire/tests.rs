@@ -4,25 +4,27 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::agent::balancer::{AgentLink, BalancerReading, BalancerStatus, Server, Traffic};
-use crate::agent::gates::{GateReading, GateResult};
-use crate::agent::report::{Condition, ServiceReport};
-use crate::artifact::header::{ChunkRef, ReleaseSignature, Signature, SignedHeader};
-use crate::artifact::portion::Portion;
-use crate::codec;
-use crate::consensus::CommittedEntry;
-use crate::fleet::gate::GatedStage;
-use crate::fleet::signed_command::SignedCommand;
-use crate::gossip::Head;
-use crate::id::{
+use baton_base::codec;
+use baton_base::id::{
     ChunkHash, GroupName, Incarnation, LogIndex, NodeId, PermitId, ReleaseId, RolloutId, Round,
     Term,
 };
-use crate::level::Level;
-use crate::swarm::{Bitmap, ObjectId, Part};
-use crate::trust;
-use crate::trust::key::SecretKey;
-use crate::trust::takeover::SignedTakeover;
+use baton_base::level::Level;
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::consensus::CommittedEntry;
+use baton_mesh::gossip::Head;
+use baton_mesh::signed_header::{ReleaseSignature, SignedHeader};
+use baton_mesh::swarm::{Bitmap, ObjectId, Part};
+use baton_mesh::trust;
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::key::Signature;
+use baton_mesh::trust::takeover::SignedTakeover;
+use baton_release::portion::Portion;
+use baton_rollout::agent::balancer::{AgentLink, BalancerReading, BalancerStatus, Server, Traffic};
+use baton_rollout::agent::gates::{GateReading, GateResult};
+use baton_rollout::agent::report::{Condition, ServiceReport};
+use baton_rollout::fleet::gate::GatedStage;
+use baton_rollout::fleet::signed_command::SignedCommand;
 
 const RELEASE: ReleaseId = ReleaseId([7; 32]);
 

@@ -7,7 +7,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use baton_protocol::baton_toml::service::{self, Recipe};
+use baton_spec::service::{self, Recipe};
 use baton_tests::lab::laptop::{LAPTOP, PROJECT};
 use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;

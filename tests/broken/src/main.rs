@@ -7,8 +7,8 @@ use std::fmt::Debug;
 use std::process::ExitCode;
 use std::sync::Once;
 
-use baton_protocol::failpoint::{Failpoint, arm};
-use baton_protocol::mutant::{Mutant, set_everywhere};
+use baton_base::failpoint::{Failpoint, arm};
+use baton_base::mutant::{Mutant, set_everywhere};
 use nix::sys::signal::{Signal, raise};
 
 /// Mistakes that show from outside: in the services' ports, the requests to them, or the traffic between nodes.

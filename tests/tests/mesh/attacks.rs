@@ -2,24 +2,26 @@
 
 use std::time::Duration;
 
+use baton_base::codec;
+use baton_base::id::{Incarnation, LogIndex, MeshId, NodeId, Round, Sequence, Term};
+use baton_base::time::UnixTime;
 use baton_host::keys::{self, KeyFile, MeshFile};
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::consensus::{CommittedEntry, VoterSet};
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::credential::{Rights, Signer};
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::{Contacts, JoinToken, Terms};
 use baton_net::{Net, NetConfig, NetEvent, OPEN_WITHIN};
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::artifact::header::SignHeader as _;
-use baton_protocol::artifact::header::{ChunkRef, Header, SignedHeader};
-use baton_protocol::codec;
-use baton_protocol::consensus::{CommittedEntry, VoterSet};
-use baton_protocol::fleet::command::{Candidate, Command};
-use baton_protocol::fleet::policy::PolicyChange;
-use baton_protocol::fleet::signed_command::{Author, SignedCommand, Statement};
-use baton_protocol::id::{Incarnation, LogIndex, MeshId, NodeId, Round, Sequence, Term};
 use baton_protocol::replica::LogMessage;
-use baton_protocol::time::UnixTime;
-use baton_protocol::trust::certificate::{Certificate, MemberRole, ServerRights};
-use baton_protocol::trust::credential::{Rights, Signer};
-use baton_protocol::trust::key::SecretKey;
-use baton_protocol::trust::token::{Contacts, JoinToken, Terms};
 use baton_protocol::wire::Message;
+use baton_release::header::Header;
+use baton_release::header::ReadHeader as _;
+use baton_release::header::SignHeader as _;
+use baton_rollout::fleet::command::{Candidate, Command};
+use baton_rollout::fleet::policy::PolicyChange;
+use baton_rollout::fleet::signed_command::{Author, SignedCommand, Statement};
 use baton_tests::mesh::{Mesh, PATIENCE, wait};
 use tokio::runtime::Runtime;
 

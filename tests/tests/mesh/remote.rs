@@ -5,13 +5,13 @@ mod own_work;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use baton_base::codec;
+use baton_base::id::{Generation, LogIndex, NodeId, ReleaseId};
+use baton_mesh::trust::credential::Signer;
 use baton_node::server::remote;
-use baton_protocol::codec;
-use baton_protocol::fleet::command::{Command as LogCommand, Direction, NewRollout};
-use baton_protocol::fleet::output_pass::OutputPass;
-use baton_protocol::fleet::signed_command::{OutsideOrder, Statement};
-use baton_protocol::id::{Generation, LogIndex, NodeId, ReleaseId};
-use baton_protocol::trust::credential::Signer;
+use baton_rollout::fleet::command::{Command as LogCommand, Direction, NewRollout};
+use baton_rollout::fleet::output_pass::OutputPass;
+use baton_rollout::fleet::signed_command::{OutsideOrder, Statement};
 use baton_tests::mesh::{Mesh, wait};
 use baton_tests::ports::free_port;
 use baton_tests::programs::{Ended, baton, run};
@@ -240,7 +240,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     let orders = [
         order(LogCommand::CreateRollout(deploy)),
         order(LogCommand::Remove { node: by, person: String::new() }),
-        order(LogCommand::Live { incarnation: baton_protocol::id::Incarnation(9) }),
+        order(LogCommand::Live { incarnation: baton_base::id::Incarnation(9) }),
     ];
     let to_db = serde_json::to_vec(&json!({"group": "db", "release": "v1", "person": ""})).unwrap();
     let abort = br#"{"order": "abort", "person": ""}"#;

@@ -5,9 +5,9 @@ mod others;
 use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Outcome};
+use baton_base::id::GroupName;
 use baton_files::engine::Engine;
 use baton_files::paths::DEFAULT_CONFIG;
-use baton_protocol::id::GroupName;
 use baton_provision::adoption::{self, Request, give_back};
 
 use crate::laptop::relay::Relay;

@@ -2,7 +2,7 @@
 
 use baton_api::exit::Failed;
 use baton_api::view::{NodeView, Status};
-use baton_protocol::trust::certificate::MemberRole;
+use baton_mesh::trust::certificate::MemberRole;
 use baton_provision::adoption::Request;
 
 use super::Arguments;

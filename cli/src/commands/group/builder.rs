@@ -1,8 +1,8 @@
 //! Option `--builder` of `baton group create`: a server that builds the releases of a group, and need not run them.
 
 use baton_api::exit::Failed;
-use baton_protocol::id::{GroupName, KeyId, NodeName};
-use baton_protocol::trust::credential::{Rights, Scope};
+use baton_base::id::{GroupName, KeyId, NodeName};
+use baton_mesh::trust::credential::{Rights, Scope};
 
 use crate::options::shared::Shared;
 use crate::provision::preparation::{self, Server};

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{GroupView, Status};
-use baton_protocol::fleet::document::Document;
-use baton_protocol::fleet::document::preview::Preview;
-use baton_protocol::fleet::document::values::Spelled as _;
-use baton_protocol::fleet::policy::PolicyChange;
-use baton_protocol::id::{GroupName, NodeName};
-use baton_protocol::level::Level;
+use baton_base::id::{GroupName, NodeName};
+use baton_base::level::Level;
+use baton_rollout::fleet::document::Document;
+use baton_rollout::fleet::document::preview::Preview;
+use baton_rollout::fleet::document::values::Spelled as _;
+use baton_rollout::fleet::policy::PolicyChange;
 
 use super::options::Options;
 use super::order::Applied;

@@ -1,9 +1,9 @@
 //! Words for the effect of a change, and the consent that it needs.
 
 use baton_api::exit::Failed;
-use baton_protocol::fleet::document::preview::{Preview, Removal};
-use baton_protocol::fleet::settings::lines::Lines;
-use baton_protocol::id::NodeName;
+use baton_base::id::NodeName;
+use baton_rollout::fleet::document::preview::{Preview, Removal};
+use baton_rollout::fleet::settings::lines::Lines;
 
 use super::change::{Change, Proposal};
 use crate::options::document::outdated_file;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_base::level::Level;
 use baton_files::runnable::SERVICE_FILE;
-use baton_protocol::level::Level;
 use baton_provision::conversion::{Proposal, Target, keys};
 use serde_json::json;
 

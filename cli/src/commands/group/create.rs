@@ -2,7 +2,7 @@
 
 use baton_api::exit::{Exit, Outcome};
 use baton_api::view::GroupView;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use serde_json::json;
 
 use super::change::{Approval, Change, Source};

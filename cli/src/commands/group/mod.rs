@@ -19,8 +19,8 @@ mod suspend;
 mod turns;
 
 use baton_api::exit::{Exit, Outcome};
-use baton_protocol::fleet::suspension::SuspensionKind;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::fleet::suspension::SuspensionKind;
 
 use crate::options::shared::Shared;
 use crate::terminal::output;

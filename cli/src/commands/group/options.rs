@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_api::exit::Failed;
-use baton_protocol::behind::Network;
-use baton_protocol::fleet::document::Document;
-use baton_protocol::fleet::document::values::{Size, Spelled, Time, kept_path};
-use baton_protocol::fleet::settings::definition::GroupKind;
-use baton_protocol::id::NodeName;
+use baton_base::id::NodeName;
+use baton_rollout::behind::Network;
+use baton_rollout::fleet::document::Document;
+use baton_rollout::fleet::document::values::{Size, Spelled, Time, kept_path};
+use baton_rollout::fleet::settings::definition::GroupKind;
 
 use super::builder::NONE;
 use crate::options::behind::BehindOptions;

@@ -9,10 +9,10 @@ use baton_api::exit::{Exit, Failed};
 use baton_api::request::{ByPerson, GroupRequest};
 use baton_api::settings::{DefinitionRequest, SettingsRequest, SettingsView};
 use baton_api::view::ServiceState;
-use baton_protocol::fleet::document::Document;
-use baton_protocol::fleet::policy::PolicyChange;
-use baton_protocol::fleet::settings::definition::GroupKind;
-use baton_protocol::id::NodeName;
+use baton_base::id::NodeName;
+use baton_rollout::fleet::document::Document;
+use baton_rollout::fleet::policy::PolicyChange;
+use baton_rollout::fleet::settings::definition::GroupKind;
 use tokio::time::sleep;
 
 use super::change::{Change, Proposal, Source, check_front};

@@ -7,7 +7,7 @@ use baton_api::caller::person;
 use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::ByPerson;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

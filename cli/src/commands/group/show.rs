@@ -3,8 +3,8 @@
 use baton_api::exit::{Exit, Outcome};
 use baton_api::settings::Effects;
 use baton_api::view::GroupView;
-use baton_protocol::fleet::document::Document;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::fleet::document::Document;
 use baton_service::directory::persist;
 
 use crate::options::group::GroupOption;

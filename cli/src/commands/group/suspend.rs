@@ -7,8 +7,8 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::SuspensionRequest;
 use baton_api::view::Lag;
-use baton_protocol::fleet::suspension::SuspensionKind;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::fleet::suspension::SuspensionKind;
 use serde_json::json;
 
 use crate::options::group::GroupArgument;

@@ -8,11 +8,11 @@ use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::OrderRequest;
 use baton_api::view::RolloutState;
+use baton_base::id::{GroupName, NodeName};
 use baton_deploy::plan::planned;
 use baton_deploy::wait::wait_silently;
-use baton_protocol::fleet::command::Order;
-use baton_protocol::fleet::document::preview::Preview;
-use baton_protocol::id::{GroupName, NodeName};
+use baton_rollout::fleet::command::Order;
+use baton_rollout::fleet::document::preview::Preview;
 use tokio::time::sleep;
 
 use super::change::Proposal;

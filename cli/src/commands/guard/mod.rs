@@ -10,11 +10,11 @@ use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use baton_api::exit::{Exit, Failed, code_of};
-use baton_protocol::fleet::maintenance::WorkState;
-use baton_protocol::id::GroupName;
-use baton_protocol::text;
-use baton_protocol::trust::certificate::MemberRole;
+use baton_base::id::GroupName;
+use baton_base::text;
+use baton_mesh::trust::certificate::MemberRole;
 use baton_provision::preparation::apt;
+use baton_rollout::fleet::maintenance::WorkState;
 use baton_service::adopted::changes;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use baton_api::exit::{Exit, Failed};
-use baton_protocol::fleet::maintenance::WorkState;
-use baton_protocol::id::MaintenanceId;
+use baton_base::id::MaintenanceId;
+use baton_rollout::fleet::maintenance::WorkState;
 use tokio::process::Command;
 
 use crate::maintenance::permit::report_surely;

@@ -5,7 +5,7 @@ mod surroundings;
 use std::path::PathBuf;
 
 use baton_api::exit::{Exit, Outcome};
-use baton_protocol::id::ServiceName;
+use baton_base::id::ServiceName;
 use baton_source::project::setup::DOMAIN;
 use baton_source::project::{self, Wanted};
 

@@ -1,11 +1,11 @@
 //! `baton release seed`: makes a release, and spreads it.
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_base::id::{ServiceName, Version};
 use baton_deploy::build;
 use baton_deploy::input::Files;
 use baton_deploy::seeding;
-use baton_protocol::baton_toml::service;
-use baton_protocol::id::{ServiceName, Version};
+use baton_spec::service;
 use clap::builder::ArgPredicate;
 
 use crate::laptop::transfer;

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::bytes;
+use baton_base::id::{ServiceName, Version};
 use baton_deploy::signed::{NewRelease, SignedRelease, signer};
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::id::{ServiceName, Version};
+use baton_release::header::ReadHeader as _;
 use baton_source::Source;
 use clap::builder::ArgPredicate;
 use serde::Serialize;

@@ -11,9 +11,9 @@ use baton_api::view::{
     GateView, InstanceView, PastRollout, RolloutNode, RolloutView, TaskView, first_line, span,
 };
 use baton_api::wall_clock::since_1970;
+use baton_base::id::{GroupName, PermitId};
 use baton_deploy::wait::wait;
-use baton_protocol::fleet::command::Order;
-use baton_protocol::id::{GroupName, PermitId};
+use baton_rollout::fleet::command::Order;
 use serde_json::json;
 
 use crate::cli::advice::for_reader;

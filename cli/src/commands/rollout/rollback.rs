@@ -6,8 +6,8 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::{Accepted, LimitsRequest};
 use baton_api::view::{PastRollout, RolloutState, RolloutView};
-use baton_protocol::fleet::command::{Direction, Order};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::fleet::command::{Direction, Order};
 
 use super::{confirm, latest, order, past};
 use crate::options::group::GroupOption;

@@ -7,8 +7,8 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::needs::NeedsRequest;
 use baton_api::request::ByPerson;
 use baton_api::settings::{DefinitionRequest, Effects};
-use baton_protocol::id::{GroupName, NodeName};
-use baton_protocol::level::Level;
+use baton_base::id::{GroupName, NodeName};
+use baton_base::level::Level;
 use baton_provision::preparation::{Blueprint, Role};
 use serde_json::json;
 

@@ -10,10 +10,10 @@ use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::{ByPerson, QuarantineRequest, RightsRequest};
 use baton_api::view::NodeView;
-use baton_protocol::coordinator::once::Placement;
-use baton_protocol::id::{GroupName, NodeName};
-use baton_protocol::trust::certificate::ServerRights;
+use baton_base::id::{GroupName, NodeName};
+use baton_mesh::trust::certificate::ServerRights;
 use baton_provision::admission::token;
+use baton_rollout::coordinator::once::Placement;
 use serde_json::json;
 
 use crate::options::group::GroupOption;

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::SettingsView;
 use baton_balancer::domains::Grant;
-use baton_protocol::fleet::settings::definition::GroupKind;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use baton_provision::preparation::behind::Outer;
 use baton_provision::preparation::{Blueprint, Role};
+use baton_rollout::fleet::settings::definition::GroupKind;
 use serde_json::json;
 
 use crate::options::behind::BehindOptions;

@@ -4,10 +4,10 @@ use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::SettingsView;
 use baton_balancer::domains::Grant;
-use baton_protocol::fleet::document::Document;
-use baton_protocol::id::NodeName;
+use baton_base::id::NodeName;
 use baton_provision::preparation::undo::Staying;
 use baton_provision::preparation::{Blueprint, Request, Role, Shown};
+use baton_rollout::fleet::document::Document;
 use serde_json::json;
 
 use crate::options::document::outdated_file;

@@ -12,7 +12,7 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::ActionRequest;
 use baton_api::view::{Action, Overview, RolloutView};
-use baton_protocol::fleet::command::Order;
+use baton_rollout::fleet::command::Order;
 use console::{Key, style};
 
 use crate::options::shared::Shared;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{MaintenanceState, MaintenanceView, Status};
+use baton_base::id::MaintenanceId;
 use baton_files::access;
-use baton_protocol::fleet::maintenance::WorkState;
-use baton_protocol::id::MaintenanceId;
+use baton_rollout::fleet::maintenance::WorkState;
 use tempfile::NamedTempFile;
 
 use crate::maintenance::permit::{await_permit, finish, report_surely, take_permit};

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{LevelView, Status};
+use baton_base::level::Level;
 use baton_files::paths::DATA_DIR;
-use baton_protocol::level::Level;
 use serde_json::json;
 
 use crate::options::shared::Shared;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use baton_api::exit::Failed;
-use baton_protocol::trust::certificate::MemberRole;
+use baton_mesh::trust::certificate::MemberRole;
 use clap::ArgGroup;
 
 use super::host::Host;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use baton_api::exit::Failed;
-use baton_protocol::id::NodeName;
+use baton_base::id::NodeName;
 
 use super::{Connected, server};
 use crate::package::System;

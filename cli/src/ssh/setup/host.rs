@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, ToSocketAddrs as _};
 
-use baton_protocol::trust::certificate::MemberRole;
+use baton_mesh::trust::certificate::MemberRole;
 
 use crate::ssh::login::Login;
 use crate::ssh::without_user;
@@ -17,7 +17,7 @@ pub struct Host {
     /// Configuration that an inventory has for the server.
     pub config: Option<String>,
     /// Name that the server is to get in place of its host name.
-    pub name: Option<baton_protocol::id::NodeName>,
+    pub name: Option<baton_base::id::NodeName>,
 }
 
 impl Host {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use baton_api::exit::Failed;
-use baton_protocol::id::MeshName;
-use baton_protocol::trust::certificate::MemberRole;
+use baton_base::id::MeshName;
+use baton_mesh::trust::certificate::MemberRole;
 
 use super::Connected;
 use super::host::Host;

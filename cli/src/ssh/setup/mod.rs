@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{GroupView, Status, named};
-use baton_protocol::id::NodeName;
-use baton_protocol::trust::certificate::MemberRole;
-use baton_protocol::trust::credential::{Rights, Scope};
+use baton_base::id::NodeName;
+use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::credential::{Rights, Scope};
 use futures::{StreamExt as _, stream};
 use serde::Serialize;
 

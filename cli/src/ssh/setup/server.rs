@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use baton_api::exit::Failed;
 use baton_api::view::Status;
-use baton_protocol::trust::certificate::MemberRole;
-use baton_protocol::trust::credential::Rights;
-use baton_protocol::trust::token::JoinToken;
+use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::credential::Rights;
+use baton_mesh::trust::token::JoinToken;
 
 use super::known::MeshOfServer;
 use crate::package::{self, Package, System};

@@ -2,27 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::artifact::header::SignHeader as _;
-use baton_protocol::artifact::header::{ChunkRef, Header};
-use baton_protocol::codec;
-use baton_protocol::consensus::{CommittedEntry, VoterSet};
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::{
-    Candidate, Command, Decision, Direction, NewRollout, Verdict,
-};
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::fleet::policy::PolicyChange;
-use baton_protocol::fleet::signed_command::{Author, LogCommand, SignedCommand};
-use baton_protocol::id::{
+use baton_base::codec;
+use baton_base::id::{
     ChunkHash, GroupName, Incarnation, MeshId, NodeId, ReleaseId, RolloutId, Sequence, VoterId,
 };
-use baton_protocol::level::Level;
-use baton_protocol::time::UnixTime;
-use baton_protocol::trust;
-use baton_protocol::trust::certificate::{Certificate, MemberRole, ServerRights};
-use baton_protocol::trust::credential::{Rights, Signer};
-use baton_protocol::trust::key::SecretKey;
-use baton_protocol::trust::token::{Contacts, JoinToken, Terms};
+use baton_base::level::Level;
+use baton_base::time::UnixTime;
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::consensus::{CommittedEntry, VoterSet};
+use baton_mesh::trust;
+use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::credential::{Rights, Signer};
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::{Contacts, JoinToken, Terms};
+use baton_release::header::Header;
+use baton_release::header::SignHeader as _;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::{Candidate, Command, Decision, Direction, NewRollout, Verdict};
+use baton_rollout::fleet::group::Ports;
+use baton_rollout::fleet::policy::PolicyChange;
+use baton_rollout::fleet::signed_command::{Author, LogCommand, SignedCommand};
 
 use super::state::HOLDERS;
 

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::command::{CloseProof, Command, Decision};
-use baton_protocol::fleet::permit::{PermitKind, PermitPhase};
-use baton_protocol::id::{Incarnation, LogIndex, Nonce, PermitId};
+use baton_base::id::{Incarnation, LogIndex, Nonce, PermitId};
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::{CloseProof, Command, Decision};
+use baton_rollout::fleet::permit::{PermitKind, PermitPhase};
 
 use super::founding::{Setting, founded, node, say};
 use super::state::{Bounds, HOLDERS, Held, Mistake, Place, Said};

@@ -4,10 +4,10 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use baton_protocol::id::NodeId;
-use baton_protocol::trust::certificate::Certificate;
-use baton_protocol::trust::chain;
-use baton_protocol::trust::credential::Signer;
+use baton_base::id::NodeId;
+use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::chain;
+use baton_mesh::trust::credential::Signer;
 use futures::future::BoxFuture;
 use futures::{TryStreamExt as _, stream};
 use http_body_util::{BodyExt, StreamBody};

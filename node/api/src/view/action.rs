@@ -1,6 +1,6 @@
 //! Orders that fit the present state of a rollout, each with what it will do.
 
-use baton_protocol::fleet::command::Order;
+use baton_rollout::fleet::command::Order;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use baton_protocol::fleet::policy::Strategy;
-use baton_protocol::slot::Slot;
+use baton_rollout::fleet::policy::Strategy;
+use baton_rollout::slot::Slot;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use baton_protocol::agent::balancer::BalancerStatus;
-use baton_protocol::agent::listing::{List, host_of};
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::fleet::roster::Member;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::slot::Slot;
-use baton_protocol::time::Instant;
+use baton_release::header::ReadHeader as _;
+use baton_rollout::agent::balancer::BalancerStatus;
+use baton_rollout::agent::listing::{List, host_of};
+use baton_rollout::fleet::group::Ports;
+use baton_rollout::fleet::roster::Member;
+use baton_rollout::slot::Slot;
 
 use super::{BalancerServer, BalancerView};
 

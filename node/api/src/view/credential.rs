@@ -1,7 +1,7 @@
 //! Keys that sign releases and orders.
 
+use baton_mesh::trust::credential::{Credential, Permission, Scope};
 use baton_protocol::node::Node;
-use baton_protocol::trust::credential::{Credential, Permission, Scope};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::fleet::balancers::Urgency;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::proxies::ProxyRestart;
-use baton_protocol::id::{GroupName, NodeId};
+use baton_base::id::{GroupName, NodeId};
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
+use baton_rollout::fleet::balancers::Urgency;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::proxies::ProxyRestart;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use baton_protocol::agent::report::Condition;
-use baton_protocol::artifact::origin::Origin;
-use baton_protocol::coordinator::users::Trouble;
-use baton_protocol::fleet::freeze::FreezeWindow;
-use baton_protocol::fleet::group::{Group, Standing};
-use baton_protocol::fleet::health::AlarmKind;
-use baton_protocol::fleet::policy::{OnFailure, Policy, Strategy};
-use baton_protocol::fleet::settings::newcomers::Lack;
-use baton_protocol::fleet::suspension::SuspensionKind;
-use baton_protocol::id::{GateName, GroupName, NodeId};
+use baton_base::id::{GateName, GroupName, NodeId};
+use baton_base::time::{Instant, UnixTime};
 use baton_protocol::node::Node;
-use baton_protocol::time::{Instant, UnixTime};
+use baton_release::origin::Origin;
+use baton_rollout::agent::report::Condition;
+use baton_rollout::coordinator::users::Trouble;
+use baton_rollout::fleet::freeze::FreezeWindow;
+use baton_rollout::fleet::group::{Group, Standing};
+use baton_rollout::fleet::health::AlarmKind;
+use baton_rollout::fleet::policy::{OnFailure, Policy, Strategy};
+use baton_rollout::fleet::settings::newcomers::Lack;
+use baton_rollout::fleet::suspension::SuspensionKind;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -206,7 +206,7 @@ pub struct PolicyView {
     pub absent_after_ms: u64,
     /// Regard for the zones of the servers.
     #[serde(default)]
-    pub zones: baton_protocol::fleet::zones::Zones,
+    pub zones: baton_rollout::fleet::zones::Zones,
 }
 
 /// Returns the default of a switch that an older daemon does not name.

@@ -1,11 +1,11 @@
 //! Past rollouts of a group.
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::rollout::Rollout;
-use baton_protocol::fleet::task::{Task, TaskOutcome};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use baton_protocol::node::Node;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::rollout::Rollout;
+use baton_rollout::fleet::task::{Task, TaskOutcome};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

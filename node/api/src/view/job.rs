@@ -2,12 +2,12 @@
 
 use core::fmt;
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::job::{Job, OpenRun, PastRun, RunResult};
-use baton_protocol::fleet::task::TaskOutcome;
-use baton_protocol::id::GroupName;
-use baton_protocol::time::UnixTime;
+use baton_base::id::GroupName;
+use baton_base::time::UnixTime;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::job::{Job, OpenRun, PastRun, RunResult};
+use baton_rollout::fleet::task::TaskOutcome;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,9 @@
 //! Tokens with which servers join.
 
-use baton_protocol::fleet::join_token::KnownToken;
-use baton_protocol::id::KeyId;
+use baton_base::id::KeyId;
+use baton_mesh::trust::certificate::MemberRole;
 use baton_protocol::node::Node;
-use baton_protocol::trust::certificate::MemberRole;
+use baton_rollout::fleet::join_token::KnownToken;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! Level of the mesh, and its next rise.
 
-use baton_protocol::id::NodeId;
+use baton_base::id::NodeId;
+use baton_base::time::Instant;
 use baton_protocol::node::{Node, Outlook};
-use baton_protocol::time::Instant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,14 +2,14 @@
 
 use core::fmt;
 
-use baton_protocol::agent::report::{Condition, ServiceReport, left_open_in_words};
-use baton_protocol::coordinator::Coordinator;
-use baton_protocol::coordinator::maintenance::judge;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::maintenance::{Maintenance, MaintenanceKind, WorkState};
-use baton_protocol::id::{MaintenanceId, NodeId};
+use baton_base::id::{MaintenanceId, NodeId};
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
+use baton_rollout::agent::report::{Condition, ServiceReport, left_open_in_words};
+use baton_rollout::coordinator::Coordinator;
+use baton_rollout::coordinator::maintenance::judge;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::maintenance::{Maintenance, MaintenanceKind, WorkState};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

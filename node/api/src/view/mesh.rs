@@ -3,13 +3,13 @@
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::roster::Member;
-use baton_protocol::id::{GroupName, NodeId};
+use baton_base::id::{GroupName, NodeId};
+use baton_base::time::Instant;
+use baton_mesh::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
-use baton_protocol::trust::certificate::{MemberRole, ServerRights};
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::roster::Member;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

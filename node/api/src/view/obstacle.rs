@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::report::Condition;
-use baton_protocol::fleet::group::{Group, Standing};
-use baton_protocol::id::{GroupName, NodeId};
+use baton_base::id::{GroupName, NodeId};
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
+use baton_rollout::agent::report::Condition;
+use baton_rollout::fleet::group::{Group, Standing};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

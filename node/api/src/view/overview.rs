@@ -3,14 +3,14 @@
 use core::fmt;
 use std::cmp::Reverse;
 
-use baton_protocol::agent::report::{Condition, Report};
-use baton_protocol::fleet::group::{Group, Standing};
-use baton_protocol::fleet::permit::Purpose;
-use baton_protocol::fleet::roster::Member;
-use baton_protocol::id::{GroupName, NodeId};
+use baton_base::id::{GroupName, NodeId};
+use baton_base::time::Instant;
+use baton_mesh::trust::certificate::MemberRole;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
-use baton_protocol::trust::certificate::MemberRole;
+use baton_rollout::agent::report::{Condition, Report};
+use baton_rollout::fleet::group::{Group, Standing};
+use baton_rollout::fleet::permit::Purpose;
+use baton_rollout::fleet::roster::Member;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! Open permits.
 
-use baton_protocol::fleet::maintenance::WorkState;
-use baton_protocol::fleet::permit::{Permit, PermitKind, Purpose};
 use baton_protocol::node::Node;
+use baton_rollout::fleet::maintenance::WorkState;
+use baton_rollout::fleet::permit::{Permit, PermitKind, Purpose};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

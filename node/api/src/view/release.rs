@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use baton_protocol::artifact::header::{Header, SignedHeader};
-use baton_protocol::artifact::origin::Origin;
-use baton_protocol::id::{GroupName, ReleaseId};
+use baton_base::id::{GroupName, ReleaseId};
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::swarm::{ObjectId, Part};
 use baton_protocol::node::Node;
-use baton_protocol::swarm::{ObjectId, Part};
+use baton_release::header::Header;
+use baton_release::origin::Origin;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -188,7 +189,7 @@ pub fn transfers(this: &Node) -> Vec<Transfer> {
 pub fn find_release(this: &Node, group: &GroupName, text: &str) -> Option<ReleaseId> {
     let fleet = this.fleet();
     let service = fleet.groups().get(group).and_then(|group| group.service.clone());
-    let version = baton_protocol::id::Version::spelled(text).ok();
+    let version = baton_base::id::Version::spelled(text).ok();
     let fits = |id: &ReleaseId, header: &Header| {
         let of_service = service.as_ref().is_none_or(|service| *service == header.service);
         id.to_string() == text || (of_service && Some(&header.version) == version.as_ref())

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::roster::Member;
-use baton_protocol::fleet::settings::definition::Builder;
-use baton_protocol::id::{GroupName, NodeId, NodeName};
+use baton_base::id::{GroupName, NodeId, NodeName};
+use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::credential::Rights;
 use baton_protocol::node::Node;
-use baton_protocol::trust::certificate::MemberRole;
-use baton_protocol::trust::credential::Rights;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::roster::Member;
+use baton_rollout::fleet::settings::definition::Builder;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,18 +2,18 @@
 
 use core::fmt;
 
-use baton_protocol::agent::gates::{GateReading, GateResult};
-use baton_protocol::agent::report::{Condition, ServiceReport};
-use baton_protocol::baton_toml::task::TaskTime;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::{Group, GroupMember, Ports, Standing};
-use baton_protocol::fleet::rollout::{HoldReason, Rollout, RolloutPhase};
-use baton_protocol::fleet::switch::SwitchStep;
-use baton_protocol::fleet::task::{Task, TaskOutcome};
-use baton_protocol::id::{GateName, GroupName, NodeName, RolloutId};
+use baton_base::id::{GateName, GroupName, NodeName, RolloutId};
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::slot::Slot;
-use baton_protocol::time::Instant;
+use baton_rollout::agent::gates::{GateReading, GateResult};
+use baton_rollout::agent::report::{Condition, ServiceReport};
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::group::{Group, GroupMember, Ports, Standing};
+use baton_rollout::fleet::rollout::{HoldReason, Rollout, RolloutPhase};
+use baton_rollout::fleet::switch::SwitchStep;
+use baton_rollout::fleet::task::{Task, TaskOutcome};
+use baton_rollout::slot::Slot;
+use baton_spec::task::TaskTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

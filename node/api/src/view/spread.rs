@@ -3,11 +3,11 @@
 use core::fmt;
 use std::collections::BTreeSet;
 
-use baton_protocol::agent::report::Report;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::id::{NodeId, ReleaseId};
+use baton_base::id::{NodeId, ReleaseId};
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
+use baton_rollout::agent::report::Report;
+use baton_rollout::fleet::group::Group;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

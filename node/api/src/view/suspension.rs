@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::coordinator::evidence::Evidence;
-use baton_protocol::coordinator::once::{Placement, Seating};
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::suspension::{SiteClosure, SuspensionKind};
-use baton_protocol::id::GroupName;
-use baton_protocol::time::Instant;
+use baton_base::id::GroupName;
+use baton_base::time::Instant;
+use baton_rollout::coordinator::evidence::Evidence;
+use baton_rollout::coordinator::once::{Placement, Seating};
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::suspension::{SiteClosure, SuspensionKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

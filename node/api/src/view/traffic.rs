@@ -3,21 +3,21 @@
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::agent::balancer::Weighting;
-use baton_protocol::agent::requests::RequestCount;
-use baton_protocol::coordinator::errors::history::{answering_release, second};
-use baton_protocol::coordinator::errors::symptom::Symptom;
-use baton_protocol::coordinator::evidence::Evidence;
-use baton_protocol::coordinator::users::as_updated;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::canary::Weight;
-use baton_protocol::fleet::findings::{Coverage, ErrorRecord, GuardResult};
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::rollout::Rollout;
-use baton_protocol::id::{GroupName, LogIndex, ReleaseId};
-use baton_protocol::level::Level;
+use baton_base::id::{GroupName, LogIndex, ReleaseId};
+use baton_base::level::Level;
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
+use baton_rollout::agent::balancer::Weighting;
+use baton_rollout::agent::requests::RequestCount;
+use baton_rollout::coordinator::errors::history::{answering_release, second};
+use baton_rollout::coordinator::errors::symptom::Symptom;
+use baton_rollout::coordinator::evidence::Evidence;
+use baton_rollout::coordinator::users::as_updated;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::canary::Weight;
+use baton_rollout::fleet::findings::{Coverage, ErrorRecord, GuardResult};
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::rollout::Rollout;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_protocol::agent::balancer::AgentLink;
+use baton_rollout::agent::balancer::AgentLink;
 
 use super::handover::hand_over;
 use super::installation::Installation;

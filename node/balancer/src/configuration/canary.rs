@@ -1,7 +1,7 @@
 //! Lines that a backend needs for canaries and second slots: weights survive a restart of HAProxy, and users stay on their version.
 
-use baton_protocol::fleet::policy::Strategy;
-use baton_protocol::slot::Slot;
+use baton_rollout::fleet::policy::Strategy;
+use baton_rollout::slot::Slot;
 
 use super::settings::defaults;
 use super::syntax::{keyword, lines_of};

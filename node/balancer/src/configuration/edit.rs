@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use baton_protocol::id::GroupName;
-use baton_protocol::slot::Slot;
+use baton_base::id::GroupName;
+use baton_rollout::slot::Slot;
 
 use super::existing::{self, Refusal};
 use super::files::{Files, plain};

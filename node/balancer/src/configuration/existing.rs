@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::slot::Slot;
+use baton_rollout::slot::Slot;
 
 use super::additions::AGENT_INTERVAL;
 use super::servers::{Backend, Kind, Reading, Server};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use baton_protocol::agent::visit::Site;
+use baton_rollout::agent::visit::Site;
 
 use super::syntax::{has_open_target, is_used, keyword, sections, target, words};
 use crate::entrance::{self, Entrance, Found, Trace};

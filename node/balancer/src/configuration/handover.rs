@@ -1,8 +1,8 @@
 //! End of an `--apply`: the node beside HAProxy gets the backend, and keeps its servers up to date from then on.
 
-use baton_protocol::agent::listing::{Entry, List};
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::slot::{SideBySide, Slot};
+use baton_rollout::agent::listing::{Entry, List};
+use baton_rollout::fleet::group::Ports;
+use baton_rollout::slot::{SideBySide, Slot};
 
 use super::installation::Installation;
 use super::mandate::Mandate;

@@ -6,9 +6,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::agent::listing::List;
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::agent::listing::List;
+use baton_rollout::fleet::group::Ports;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,7 @@ pub struct Mandate {
     pub is_shared: bool,
     /// Maintenance of the group, as the log had it last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub maintenance: Option<baton_protocol::id::LogIndex>,
+    pub maintenance: Option<baton_base::id::LogIndex>,
     /// Site that baton writes for the group, if a person has given it domains.
     #[serde(default)]
     pub site: Option<Site>,

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use baton_api::caller::Caller;
 use baton_api::client::Client;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use baton_protocol::agent::listing::List;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::agent::listing::List;
 
 use super::apply::run_reload;
 use super::installation::Installation;

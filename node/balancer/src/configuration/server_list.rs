@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use baton_protocol::agent::listing::{Entry, List};
-use baton_protocol::id::NodeName;
-use baton_protocol::slot::Slot;
+use baton_base::id::NodeName;
+use baton_rollout::agent::listing::{Entry, List};
+use baton_rollout::slot::Slot;
 
 use super::edit::Edit;
 use super::settings::defaults;
@@ -120,8 +120,8 @@ fn with_state_file(edit: &Edit<'_>, text: &str, backend: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::fleet::group::Ports;
-    use baton_protocol::id::NodeId;
+    use baton_base::id::NodeId;
+    use baton_rollout::fleet::group::Ports;
 
     use super::super::files::Files;
     use super::super::{Request, lookup};

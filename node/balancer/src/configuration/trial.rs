@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use baton_protocol::agent::balancer::AgentLink;
-use baton_protocol::released_text;
-use baton_protocol::slot::Slot;
+use baton_rollout::agent::balancer::AgentLink;
+use baton_rollout::released_text;
+use baton_rollout::slot::Slot;
 
 use crate::checks::{CheckedServer, Checks};
 use baton_api::client::Client;

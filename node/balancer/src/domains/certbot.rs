@@ -5,8 +5,8 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Stdio;
 
-use baton_protocol::domain::Domain;
-use baton_protocol::text::shorten;
+use baton_base::text::shorten;
+use baton_rollout::domain::Domain;
 use tokio::process::Command;
 
 use super::Pair;

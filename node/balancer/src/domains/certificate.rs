@@ -3,9 +3,9 @@
 use std::fmt;
 use std::path::Path;
 
-use baton_protocol::agent::certificate::Validity;
-use baton_protocol::domain::Domain;
-use baton_protocol::time::UnixTime;
+use baton_base::time::UnixTime;
+use baton_rollout::agent::certificate::Validity;
+use baton_rollout::domain::Domain;
 use rustls::InconsistentKeys;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

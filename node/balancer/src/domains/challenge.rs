@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use baton_protocol::agent::certificate::Lead;
-use baton_protocol::agent::reach::is_private;
-use baton_protocol::domain::Domain;
+use baton_rollout::agent::certificate::Lead;
+use baton_rollout::agent::reach::is_private;
+use baton_rollout::domain::Domain;
 use futures::future::join_all;
 use tokio::time::timeout;
 

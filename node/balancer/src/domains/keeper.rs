@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_protocol::agent::certificate::{Attempts, Lead, Validity};
-use baton_protocol::domain::Domain;
-use baton_protocol::fleet::balancers::{CertificateState, TROUBLE_BYTES_MAX, Urgency};
-use baton_protocol::id::GroupName;
-use baton_protocol::text::shorten;
+use baton_base::id::GroupName;
+use baton_base::text::shorten;
+use baton_rollout::agent::certificate::{Attempts, Lead, Validity};
+use baton_rollout::domain::Domain;
+use baton_rollout::fleet::balancers::{CertificateState, TROUBLE_BYTES_MAX, Urgency};
 use serde::{Deserialize, Serialize};
 
 use super::{Grant, certbot, challenge};

@@ -16,11 +16,11 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr, TcpListener};
 use std::path::PathBuf;
 
+use baton_base::id::{GroupName, NodeId};
 use baton_host::site::Edition;
-use baton_protocol::behind::Behind;
-use baton_protocol::domain::Domain;
-use baton_protocol::fleet::settings::definition::Domains;
-use baton_protocol::id::{GroupName, NodeId};
+use baton_rollout::behind::Behind;
+use baton_rollout::domain::Domain;
+use baton_rollout::fleet::settings::definition::Domains;
 use serde::{Deserialize, Serialize};
 
 pub use baton_host::line_files::domain_directory as own_lines;

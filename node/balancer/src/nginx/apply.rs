@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use baton_protocol::agent::listing::List;
-use baton_protocol::agent::remark::{Effect, Remark};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::agent::listing::List;
+use baton_rollout::agent::remark::{Effect, Remark};
 
 use super::contract::Sources;
 use super::files::{Files, Places, agent_in, own_upstream, servers_in};

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
-use baton_protocol::behind::{Behind, HEALTH_PATH};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::behind::{Behind, HEALTH_PATH};
 
 use super::files::own_upstream;
 

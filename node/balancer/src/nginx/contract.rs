@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
+use baton_base::id::{GroupName, ReleaseId};
 use baton_host::nginx::PAGE_FILES;
 use baton_host::nginx::maintenance;
 use baton_host::nginx::own_lines::{BODY_LIMIT, OwnLines, Place, Setting};
-use baton_protocol::id::{GroupName, ReleaseId};
 
 use super::files::{Places, prefix};
 use crate::domains::{Site, own_lines};

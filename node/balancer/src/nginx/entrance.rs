@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::agent::visit::Site;
-use baton_protocol::id::GroupName;
-use baton_protocol::limits::PAGE_BYTES_MAX;
+use baton_base::id::GroupName;
+use baton_base::limits::PAGE_BYTES_MAX;
+use baton_rollout::agent::visit::Site;
 
 use super::blocks::Block;
 use super::files::Places;

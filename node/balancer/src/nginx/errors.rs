@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use rustix::fs::{Mode, OFlags};
 
 use super::files::Places;

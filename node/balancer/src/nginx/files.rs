@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use baton_protocol::behind::Behind;
-use baton_protocol::fleet::canary::Weight;
-use baton_protocol::id::{GroupName, NodeName};
-use baton_protocol::slot::{ServerName, Slot};
+use baton_base::id::{GroupName, NodeName};
+use baton_rollout::behind::Behind;
+use baton_rollout::fleet::canary::Weight;
+use baton_rollout::slot::{ServerName, Slot};
 
 use super::contract::{Contract, Sources};
 use super::layout::Layout;
@@ -128,7 +128,7 @@ pub(super) type Servers = BTreeMap<ServerName, (SocketAddr, Option<Weight>)>;
 pub(crate) type Shares = Vec<(NodeName, u32)>;
 
 /// Returns the address of the health path of the first server in a list.
-pub(super) fn agent_in(list: &baton_protocol::agent::listing::List) -> Option<SocketAddr> {
+pub(super) fn agent_in(list: &baton_rollout::agent::listing::List) -> Option<SocketAddr> {
     list.values().find_map(|it| Some(SocketAddr::new(it.ip?, it.ports.agent_check?)))
 }
 

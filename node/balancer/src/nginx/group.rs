@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use baton_protocol::agent::balancer::{OF_NGINX, Server, Weighting};
-use baton_protocol::agent::remark::{Effect, Remark};
-use baton_protocol::agent::requests::{Details, RequestCount};
-use baton_protocol::agent::routes::{RouteCount, RouteTable};
-use baton_protocol::agent::visit::Site;
-use baton_protocol::fleet::suspension::{Closure, SiteClosure};
-use baton_protocol::id::GroupName;
-use baton_protocol::slot::ServerName;
+use baton_base::id::GroupName;
+use baton_rollout::agent::balancer::{OF_NGINX, Server, Weighting};
+use baton_rollout::agent::remark::{Effect, Remark};
+use baton_rollout::agent::requests::{Details, RequestCount};
+use baton_rollout::agent::routes::{RouteCount, RouteTable};
+use baton_rollout::agent::visit::Site;
+use baton_rollout::fleet::suspension::{Closure, SiteClosure};
+use baton_rollout::slot::ServerName;
 
 use super::contract::Sources;
 use super::files::{Files, Places, Servers, agent_in, servers_in};

@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use baton_protocol::agent::requests::{Details, RequestCount};
-use baton_protocol::agent::routes::{self, Outcome};
+use baton_rollout::agent::requests::{Details, RequestCount};
+use baton_rollout::agent::routes::{self, Outcome};
 use rustix::fs::{Mode, OFlags};
 
 use super::contract::OTHER_RELEASE;

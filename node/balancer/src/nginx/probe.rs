@@ -5,14 +5,14 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use baton_protocol::agent::balancer::AgentLink;
-use baton_protocol::agent::listing::List;
-use baton_protocol::agent::steering::{
+use baton_base::id::{GroupName, ReleaseId};
+use baton_rollout::agent::balancer::AgentLink;
+use baton_rollout::agent::listing::List;
+use baton_rollout::agent::steering::{
     ASKS_FOR_RELEASE, Answer, Lane, file_sources, last_resort, weights,
 };
-use baton_protocol::fleet::canary::Weight;
-use baton_protocol::id::{GroupName, ReleaseId};
-use baton_protocol::slot::ServerName;
+use baton_rollout::fleet::canary::Weight;
+use baton_rollout::slot::ServerName;
 use futures::StreamExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use baton_protocol::agent::listing::List;
-use baton_protocol::agent::remark::{Effect, Remark};
+use baton_rollout::agent::listing::List;
+use baton_rollout::agent::remark::{Effect, Remark};
 
 use super::blocks::{Block, Pass};
 use super::files::{HEADERS, Places, is_batons};

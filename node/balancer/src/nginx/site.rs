@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::domain::Domain;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::domain::Domain;
 
 use super::behind::Health;
 use super::contract::{Contract, Sources};

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use baton_protocol::agent::balancer::BalancerStatus;
-use baton_protocol::agent::listing::List;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::agent::balancer::BalancerStatus;
+use baton_rollout::agent::listing::List;
 use futures::future::join_all;
 
 use super::group::{EmptyList, Group};

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::agent::listing::List;
-use baton_protocol::slot::ServerName;
+use baton_rollout::agent::listing::List;
+use baton_rollout::slot::ServerName;
 
 use super::files::Shares;
 use super::layout;

@@ -3,12 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use baton_protocol::agent::listing::{Entry, List};
-use baton_protocol::agent::remark::Remark;
-use baton_protocol::agent::requests::{Details, RequestCount};
-use baton_protocol::fleet::canary::Weight;
-use baton_protocol::fleet::group::Ports;
-use baton_protocol::id::NodeId;
+use baton_base::id::NodeId;
+use baton_rollout::agent::listing::{Entry, List};
+use baton_rollout::agent::remark::Remark;
+use baton_rollout::agent::requests::{Details, RequestCount};
+use baton_rollout::fleet::canary::Weight;
+use baton_rollout::fleet::group::Ports;
 use proptest::prelude::*;
 
 use super::files::{Files, Places, Servers, servers_in};

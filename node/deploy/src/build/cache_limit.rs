@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use baton_api::caller::Caller;
 use baton_api::view::bytes;
+use baton_base::id::GroupName;
 use baton_files::remove;
 use baton_host::{build_caches, user};
-use baton_protocol::id::GroupName;
 use ignore::WalkBuilder;
 
 use super::layers::Layers;

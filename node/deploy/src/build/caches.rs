@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use baton_base::id::GroupName;
 use baton_files::engine::Engine;
-use baton_protocol::id::GroupName;
 use baton_source::upload;
 
 use super::layers::Layers;

@@ -5,8 +5,8 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_protocol::artifact::path::SafePath;
-use baton_protocol::baton_toml::runtime::Tool;
+use baton_base::path::SafePath;
+use baton_spec::runtime::Tool;
 
 use super::runtime;
 use super::unit::{self, Job};

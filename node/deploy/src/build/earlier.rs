@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 
-use baton_protocol::artifact::build::EarlierBuild;
-use baton_protocol::baton_toml::service::{self, ServiceFile};
+use baton_release::build::EarlierBuild;
+use baton_spec::service::{self, ServiceFile};
 
 use super::sources::Sources;
 use baton_api::caller::Caller;

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::path::SafePath;
-use baton_protocol::baton_toml::service::ImageRecipe;
-use baton_protocol::id::KeyId;
+use baton_base::id::KeyId;
+use baton_base::path::SafePath;
+use baton_spec::service::ImageRecipe;
 use serde_json::{Value, json};
 
 use super::guard::{handed_to_engine, unit_of};

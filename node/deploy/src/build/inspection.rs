@@ -10,12 +10,12 @@ use std::time::Duration;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::settings::SettingsView;
-use baton_protocol::baton_toml::service::{ServiceSpec, fill};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use baton_service::adopted::changes::config_here;
 use baton_service::directory::persist;
 use baton_service::excerpt;
 use baton_service::secrets::Secrets;
+use baton_spec::service::{ServiceSpec, fill};
 
 use super::command::Shell;
 use super::unit::{self, Job};
@@ -63,7 +63,7 @@ impl Inspection {
             let last = excerpt::of(output.lines().map(str::to_owned), 1).pop();
             return Err(Failed::refused(format!(
                 "without a network and with read-only files, they fail with: {}",
-                baton_protocol::text::shorten(last.as_deref().unwrap_or("no answer"), 300)
+                baton_base::text::shorten(last.as_deref().unwrap_or("no answer"), 300)
             )));
         };
         let place = Place { group, settings, directory, persist };

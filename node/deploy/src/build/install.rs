@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use baton_protocol::baton_toml::runtime::DIRECTORY;
-use baton_protocol::baton_toml::service::Install;
+use baton_spec::runtime::DIRECTORY;
+use baton_spec::service::Install;
 
 use super::clean_home::CleanHome;
 use super::command::{Shell, Step};

@@ -14,8 +14,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_protocol::codec;
-use baton_protocol::id::{BootId, GroupName};
+use baton_base::codec;
+use baton_base::id::{BootId, GroupName};
 use serde::{Deserialize, Serialize};
 
 use baton_files::access::Access;

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::{Child, Command, Stdio};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use baton_service::output::unit_of_builds;
 

@@ -34,17 +34,18 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use baton_protocol::artifact::build::{BuildRecord, Choice, EarlierBuild, Wish};
-use baton_protocol::baton_toml::runtime::DIRECTORY as RUNTIME;
-use baton_protocol::baton_toml::service::{BuildSpec, Recipe, ServiceFile};
-use baton_protocol::id::{ChunkHash, GroupName, ServiceName, Version};
-use baton_protocol::trust::credential::{Credential, Permission, Signer};
-use baton_protocol::trust::release;
+use baton_base::id::{ChunkHash, GroupName, ServiceName, Version};
+use baton_mesh::trust::credential::{Credential, Permission, Signer};
+use baton_release::build::{BuildRecord, Choice, EarlierBuild, Wish};
+use baton_release::trust::release;
+use baton_spec::runtime::DIRECTORY as RUNTIME;
+use baton_spec::service::{BuildSpec, Recipe, ServiceFile};
 
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
 use baton_host::keys::{NOT_A_PUBLISHER, signer_here};
 use baton_host::versions;
+use baton_rollout::fleet::ownership;
 use baton_source::definition::{definition_of, files_of};
 use baton_source::{Source, Temporary};
 use command::{Shell, Step};
@@ -254,7 +255,7 @@ fn check_key(
         .map_err(|error| Failed::refused(baton_api::with_todays_names(error)))?;
     match recipe {
         Recipe::Image(_) if !key.manages_builders() => {
-            key.check_permission(Permission::Dockerfile, group).map_err(Failed::refused)
+            ownership::check_permission(key, Permission::Dockerfile, group).map_err(Failed::refused)
         }
         Recipe::Image(_) | Recipe::Command { .. } => Ok(()),
     }

@@ -1,7 +1,7 @@
 //! Question to all servers before a build, so that a person learns at once of all that is missing.
 
-use baton_protocol::baton_toml::service::{BuildSpec, ServiceFile};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_spec::service::{BuildSpec, ServiceFile};
 
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;

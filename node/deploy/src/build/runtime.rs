@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use baton_protocol::baton_toml::runtime::{self, Tool};
+use baton_spec::runtime::{self, Tool};
 use reqwest::redirect::Policy;
 
 use baton_api::caller::Caller;

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use baton_protocol::id::ChunkHash;
+use baton_base::id::ChunkHash;
 use ignore::WalkBuilder;
 
 use baton_api::exit::Failed;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
+use baton_base::id::GroupName;
 use baton_files::access::Access;
 use baton_files::file::replace_private;
 use baton_host::build_caches;
-use baton_protocol::id::GroupName;
-use baton_protocol::trust::credential::Credential;
+use baton_mesh::trust::credential::Credential;
 
 /// Place of one file for each group, beside the caches. It has a line for each key.
 pub(super) const DIRECTORY: &str = "/var/cache/baton/+keys";

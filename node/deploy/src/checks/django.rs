@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use baton_api::settings::SettingsView;
-use baton_protocol::baton_toml::service::ServiceSpec;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_spec::service::ServiceSpec;
 use serde::Deserialize;
 
 const SCRIPT: &str = include_str!("django_settings.py");
@@ -129,7 +129,7 @@ impl Settings {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::baton_toml::service::parse;
+    use baton_spec::service::parse;
 
     use super::*;
 

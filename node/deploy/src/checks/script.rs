@@ -4,9 +4,9 @@ use std::path::{Component, Path, PathBuf};
 
 use baton_api::text::named;
 use baton_files::exclusions::Exclusions;
-use baton_protocol::baton_toml::runtime::DIRECTORY as RUNTIME;
-use baton_protocol::baton_toml::service::ServiceSpec;
 use baton_source::contents::Contents;
+use baton_spec::runtime::DIRECTORY as RUNTIME;
+use baton_spec::service::ServiceSpec;
 
 /// Interpreters, each with the endings of its scripts.
 const INTERPRETERS: [(&str, &[&str]); 7] = [
@@ -137,7 +137,7 @@ fn namesakes(files: &Path, places: &[PathBuf]) -> Vec<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::baton_toml::service::parse;
+    use baton_spec::service::parse;
 
     use super::*;
 

@@ -1,14 +1,14 @@
-//! Loop of a follower: collects the facts that `baton_protocol::follow` asks for, and carries out its steps.
+//! Loop of a follower: collects the facts that `baton_rollout::follow` asks for, and carries out its steps.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use baton_protocol::fleet::command::Direction;
-use baton_protocol::follow::{
+use baton_base::id::{GroupName, Sequence};
+use baton_rollout::fleet::command::Direction;
+use baton_rollout::follow::{
     self, Attempt, Facts, KnownRelease, Outcome, PAUSE, PastRollout, Phase, Step, Supply, Target,
     Verdict,
 };
-use baton_protocol::id::{GroupName, Sequence};
 use tokio::sync::Notify;
 
 use super::Settings;

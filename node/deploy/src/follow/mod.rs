@@ -1,6 +1,6 @@
 //! Deployment of each push to a branch, or of each release on GitHub, without a CI system. This runs in a process of its own.
 //!
-//! * `follower`: its loop. The decisions are in `baton_protocol::follow`
+//! * `follower`: its loop. The decisions are in `baton_rollout::follow`
 //! * `source`: what is followed; `webhook`: starts a check early; `report`: tells GitHub the results
 //! * `unit`: the systemd unit of the process
 
@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use tokio::sync::Notify;
 
 use baton_api::caller::Caller;

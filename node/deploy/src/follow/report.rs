@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::GroupName;
-use baton_protocol::text;
+use baton_base::id::GroupName;
+use baton_base::text;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use baton_protocol::follow::{PAUSE, Target};
+use baton_rollout::follow::{PAUSE, Target};
 
 use baton_api::exit::Failed;
 use baton_source::asset::AssetChoice;

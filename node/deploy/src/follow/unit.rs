@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use super::Settings;
 use baton_api::caller::Caller;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use baton_api::build_job::{JobId, Line, Submission};
 use baton_api::caller::{Caller, Console, Meter, RolloutReport};
 use baton_api::exit::Failed;
+use baton_base::id::{ChunkHash, GroupName};
 use baton_host::build_job::{Job, LOOK_EVERY, Task};
-use baton_protocol::id::{ChunkHash, GroupName};
-use baton_protocol::trust::credential::Credential;
+use baton_mesh::trust::credential::Credential;
 use baton_source::upload::cache::Cache;
 use baton_source::{Source, member};
 

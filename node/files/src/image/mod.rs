@@ -15,8 +15,8 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Write};
 use std::path::{Path, PathBuf};
 
-use baton_protocol::failpoint::{self, Failpoint};
-use baton_protocol::id::{ReleaseId, ServiceName};
+use baton_base::failpoint::{self, Failpoint};
+use baton_base::id::{ReleaseId, ServiceName};
 use layer::BLOCK_BYTES;
 
 use crate::engine::Engine;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::fleet::settings::definition::{Layout, LocalDefinition};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::fleet::settings::definition::{Layout, LocalDefinition};
 
 use super::group::{GroupConfig, GroupSettings};
 use super::{ConfigError, Source, unit};

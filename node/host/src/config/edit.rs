@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use baton_base::id::GroupName;
 use baton_files::engine::Engine;
-use baton_protocol::id::GroupName;
 use toml_edit::{Array, DocumentMut, Item, Table, TableLike, TomlError, Value};
 
 use super::{ContainerConfig, UnitConfig};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use baton_base::id::{GateName, GroupName};
+use baton_base::text::nearest;
 use baton_files::engine::Engine;
-use baton_protocol::id::{GateName, GroupName};
-use baton_protocol::text::nearest;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 

@@ -4,8 +4,8 @@ use core::fmt;
 use core::str::FromStr;
 use std::time::Duration;
 
-use baton_protocol::baton_toml::duration;
-use baton_protocol::limits::GATE_TIMEOUT_MAX;
+use baton_base::limits::GATE_TIMEOUT_MAX;
+use baton_spec::duration;
 
 /// Gate that this node measures.
 #[derive(Clone, Debug, PartialEq)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::GroupName;
-use baton_protocol::slot::{SideBySide, Slot};
+use baton_base::id::GroupName;
+use baton_rollout::slot::{SideBySide, Slot};
 
 use super::container::ContainerConfig;
 use super::hooks::HooksConfig;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use baton_protocol::agent::controller::TrafficHook;
+use baton_rollout::agent::controller::TrafficHook;
 
 /// Names of the keys, for suggestions.
 pub(super) const KEYS: [&str; 4] = ["before_drain", "before_start", "after_ready", "timeout"];

@@ -25,10 +25,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use baton_base::id::{GateName, GroupName, NodeName, ZoneName};
 use baton_files::engine::Engine;
-use baton_protocol::id::{GateName, GroupName, NodeName, ZoneName};
-use baton_protocol::swarm::Bandwidth;
-use baton_protocol::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX, TokenError};
+use baton_mesh::swarm::Bandwidth;
+use baton_mesh::trust::token::{JoinToken, TOKEN_ADDRESS_BYTES_MAX, TokenError};
 
 pub use baton_api::balancer_kind::BalancerKind;
 pub use error::{ConfigError, Source};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use baton_protocol::monitor::event::EventKind;
-use baton_protocol::text::nearest;
+use baton_base::text::nearest;
+use baton_rollout::monitor::event::EventKind;
 
 /// Destination, and the events that it gets.
 #[derive(Clone, Debug, PartialEq, Eq)]

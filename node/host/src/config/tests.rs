@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use baton_protocol::id::{LogIndex, NodeId};
-use baton_protocol::time::UnixTime;
-use baton_protocol::trust::certificate::{MemberRole, ServerRights};
-use baton_protocol::trust::key::SecretKey;
-use baton_protocol::trust::token::{Contacts, KnownVoters, Terms};
+use baton_base::id::{LogIndex, NodeId};
+use baton_base::time::UnixTime;
+use baton_mesh::trust::certificate::{MemberRole, ServerRights};
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::{Contacts, KnownVoters, Terms};
 
 use super::*;
 

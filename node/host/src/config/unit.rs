@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 /// Longest name of a unit (`UNIT_NAME_MAX` in systemd).
 const NAME_BYTES_MAX: usize = 255;

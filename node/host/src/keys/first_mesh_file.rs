@@ -1,6 +1,6 @@
 //! File `mesh` of the first format. The daemon must know it to name the migration.
 
-use baton_protocol::id::{MeshId, MeshName};
+use baton_base::id::{MeshId, MeshName};
 use serde::Deserialize;
 
 /// File `mesh` of the first format.

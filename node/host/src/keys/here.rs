@@ -1,7 +1,7 @@
 //! Mesh and signing key of this server, as a command needs them.
 
-use baton_protocol::id::NodeId;
-use baton_protocol::trust::credential::Signer;
+use baton_base::id::NodeId;
+use baton_mesh::trust::credential::Signer;
 
 use super::{KeyFile, MeshFile, load_or_create, load_signer};
 use baton_api::caller::Caller;

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use baton_protocol::codec::{self, DecodeError};
-use baton_protocol::id::{MeshId, MeshName, NodeId};
-use baton_protocol::trust::certificate::Certificate;
-use baton_protocol::trust::chain::{self, ChainError};
-use baton_protocol::trust::token::Contacts;
+use baton_base::codec::{self, DecodeError};
+use baton_base::id::{MeshId, MeshName, NodeId};
+use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::chain::{self, ChainError};
+use baton_mesh::trust::token::Contacts;
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
@@ -168,10 +168,10 @@ pub fn mark_founded(data_dir: &Path) -> Result<(), KeyError> {
 mod tests {
     use std::fs;
 
-    use baton_protocol::id::LogIndex;
-    use baton_protocol::trust::founder;
-    use baton_protocol::trust::key::SecretKey;
-    use baton_protocol::trust::token::KnownVoters;
+    use baton_base::id::LogIndex;
+    use baton_mesh::trust::founder;
+    use baton_mesh::trust::key::SecretKey;
+    use baton_mesh::trust::token::KnownVoters;
     use tempfile::tempdir;
 
     use super::*;

@@ -9,7 +9,7 @@ mod signer;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::trust::key::SecretKey;
+use baton_mesh::trust::key::SecretKey;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 
 use file::{Place, put, read};

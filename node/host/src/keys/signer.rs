@@ -3,9 +3,9 @@
 use std::io;
 use std::path::Path;
 
-use baton_protocol::id::{KeyName, MeshId};
-use baton_protocol::trust::credential::{Rights, Signer};
-use baton_protocol::trust::key::SecretKey;
+use baton_base::id::{KeyName, MeshId};
+use baton_mesh::trust::credential::{Rights, Signer};
+use baton_mesh::trust::key::SecretKey;
 
 use super::file::{Place, put, read};
 use super::{KeyError, random, warn_if_exposed};

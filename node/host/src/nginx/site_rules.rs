@@ -8,8 +8,8 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use baton_protocol::baton_toml::site::{ANY_DIRECTORY, SiteRules};
-use baton_protocol::id::{GroupName, ReleaseId};
+use baton_base::id::{GroupName, ReleaseId};
+use baton_spec::site::{ANY_DIRECTORY, SiteRules};
 
 use crate::nginx::own_lines::{BODY_LIMIT, OwnLines, Place, Setting};
 use crate::nginx::{HEAD, PAGE_FILES};

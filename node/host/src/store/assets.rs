@@ -7,9 +7,9 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
-use baton_protocol::artifact::path::SafePath;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_base::path::SafePath;
+use baton_release::manifest::{EntryKind, ManifestEntry};
 use rustix::fs::{AtFlags, Mode, OFlags, fchmod, linkat, mkdirat, open, openat};
 use rustix::io::Errno;
 

@@ -8,9 +8,9 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-use baton_protocol::agent::releases::CheckScope;
-use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry, is_joined_from};
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_release::manifest::{EntryKind, Manifest, ManifestEntry, is_joined_from};
+use baton_rollout::agent::releases::CheckScope;
 
 use super::layout::{DAMAGED, HEADER, MANIFEST, TREE};
 use super::{Store, disk, header_of, read_header, read_manifest};

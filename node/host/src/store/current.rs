@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 
 use super::layout::{Layout, TREE};
 use super::{Store, disk};

@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use baton_protocol::artifact::chunker::Params;
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::chunker::Params;
+use baton_release::manifest::{EntryKind, ManifestEntry};
 
 use super::disk;
 use crate::anchor::Anchor;

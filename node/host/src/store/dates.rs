@@ -6,8 +6,8 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use baton_protocol::artifact::manifest::EntryKind;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_release::manifest::EntryKind;
 
 use super::Store;
 use baton_files::error::StoreError;

@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
 
-use baton_protocol::artifact::path::SafePath;
+use baton_base::path::SafePath;
 use rustix::fs::{AtFlags, unlinkat};
 
 #[cfg(test)]

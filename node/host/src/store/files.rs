@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 
 use baton_files::error::StoreError;
 

@@ -20,7 +20,7 @@
 use baton_files::paths::CURRENT;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::{ReleaseId, ServiceName};
+use baton_base::id::{ReleaseId, ServiceName};
 
 pub(super) const DAMAGED: &str = "damaged";
 pub(super) const HEADER: &str = "header";

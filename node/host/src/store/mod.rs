@@ -41,16 +41,17 @@ mod verify;
 mod writeback;
 
 use baton_files::access::Access;
-use baton_protocol::artifact::header::ReadHeader as _;
+use baton_release::header::ReadHeader as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use baton_protocol::artifact::header::{Header, SignedHeader};
-use baton_protocol::artifact::manifest::Manifest;
-use baton_protocol::codec;
-use baton_protocol::id::{ReleaseId, Sequence, ServiceName, Version};
+use baton_base::codec;
+use baton_base::id::{ReleaseId, Sequence, ServiceName, Version};
+use baton_mesh::signed_header::SignedHeader;
+use baton_release::header::Header;
+use baton_release::manifest::Manifest;
 use rustix::fs::{FlockOperation, flock};
 
 pub use copy::copy_release;

@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::{GroupName, ReleaseId};
+use baton_base::id::{GroupName, ReleaseId};
 
 use super::layout::TREE;
 use super::partial::locked;

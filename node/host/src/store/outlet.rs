@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::portion::{self, Portion, QUOTA_BYTES, SignedPortion};
-use baton_protocol::id::{ChunkHash, NodeId, ReleaseId, ServiceName};
-use baton_protocol::trust::credential::Signer;
+use baton_base::id::{ChunkHash, NodeId, ReleaseId, ServiceName};
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::trust::credential::Signer;
+use baton_release::portion::{self, Portion, QUOTA_BYTES, SignedPortion};
 
 use super::Store;
 use super::partial::locked;
@@ -70,7 +70,7 @@ impl<'a> Portioner<'a> {
             if self.sent_bytes.fetch_add(portion.cost(), Ordering::Relaxed) > QUOTA_BYTES {
                 return;
             }
-            let signed = baton_protocol::trust::portion::sign(self.outlet.signer, &portion);
+            let signed = baton_release::trust::portion::sign(self.outlet.signer, &portion);
             match self.store.serve_portion(signed.id(), &portion, path) {
                 Ok(true) => (self.outlet.send)(signed, portion),
                 Ok(false) => {}

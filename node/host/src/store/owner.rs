@@ -3,8 +3,8 @@
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, lchown};
 
-use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
-use baton_protocol::id::{GroupName, ReleaseId};
+use baton_base::id::{GroupName, ReleaseId};
+use baton_release::manifest::{EntryKind, ManifestEntry};
 
 use super::{Store, readers};
 use crate::user;

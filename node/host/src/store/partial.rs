@@ -5,13 +5,15 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::artifact::header::{ChunkRef, Header, SignedHeader};
-use baton_protocol::artifact::manifest::Manifest;
-use baton_protocol::codec;
-use baton_protocol::failpoint::{self, Failpoint};
-use baton_protocol::id::{ChunkHash, ReleaseId};
-use baton_protocol::swarm::Bitmap;
+use baton_base::codec;
+use baton_base::failpoint::{self, Failpoint};
+use baton_base::id::{ChunkHash, ReleaseId};
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::swarm::Bitmap;
+use baton_release::header::Header;
+use baton_release::header::ReadHeader as _;
+use baton_release::manifest::Manifest;
 
 use super::layout::{HEADER, MANIFEST, MANIFEST_PART, TREE};
 use super::tree::Tree;
@@ -365,7 +367,7 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::id::Sequence;
+    use baton_base::id::Sequence;
 
     use super::*;
     use crate::store::PackRequest;

@@ -1,4 +1,4 @@
-//! Files of [portions](baton_protocol::artifact::portion), on the seed and on their receivers.
+//! Files of [portions](baton_release::portion), on the seed and on their receivers.
 //!
 //! A receiver writes each chunk at its offset. When the manifest comes, the file moves into the release by one rename. Only the
 //! memory knows which chunks it has, so the next start deletes it.
@@ -8,10 +8,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use baton_protocol::artifact::dedup;
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::portion::Portion;
-use baton_protocol::id::{NodeId, ReleaseId, ServiceName};
+use baton_base::id::{NodeId, ReleaseId, ServiceName};
+use baton_mesh::chunk::ChunkRef;
+use baton_release::dedup;
+use baton_release::portion::Portion;
 
 use super::partial::locked;
 use super::writeback::Writeback;
@@ -211,9 +211,9 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::artifact::portion::SignedPortion;
-    use baton_protocol::trust::credential::{Rights, Signer};
-    use baton_protocol::trust::key::SecretKey;
+    use baton_mesh::trust::credential::{Rights, Signer};
+    use baton_mesh::trust::key::SecretKey;
+    use baton_release::portion::SignedPortion;
 
     use super::super::tests::{announce, fetch, listing, missing, noise, request, temp, write};
     use super::super::{Outlet, Packed};

@@ -9,10 +9,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use baton_protocol::artifact::dedup::{self, ChunkPlace};
-use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
-use baton_protocol::id::ServiceName;
-use baton_protocol::swarm::Bitmap;
+use baton_base::id::ServiceName;
+use baton_mesh::swarm::Bitmap;
+use baton_release::dedup::{self, ChunkPlace};
+use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 
 use super::layout::{MANIFEST, TREE};
 use super::outlet::LARGE_FILE_BYTES;

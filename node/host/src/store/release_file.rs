@@ -17,14 +17,15 @@ use super::layout::MANIFEST;
 use super::read_header;
 use super::serve::read_any;
 use super::tree::Tree;
+use baton_base::codec;
+use baton_base::id::ReleaseId;
+use baton_base::limits::{COMMAND_BYTES_MAX, DECODE_BYTES_MAX};
 use baton_files::access::Access;
-use baton_protocol::artifact::dedup;
-use baton_protocol::artifact::header::{Header, SignedHeader};
-use baton_protocol::artifact::manifest::Manifest;
-use baton_protocol::codec;
-use baton_protocol::id::ReleaseId;
-use baton_protocol::limits::{COMMAND_BYTES_MAX, DECODE_BYTES_MAX};
-use baton_protocol::swarm::Bitmap;
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::swarm::Bitmap;
+use baton_release::dedup;
+use baton_release::header::Header;
+use baton_release::manifest::Manifest;
 
 use super::pack::known_as;
 use super::partial::Begun;
@@ -254,7 +255,7 @@ impl Store {
 mod tests {
     use std::fs;
 
-    use baton_protocol::baton_toml::service::LEAST_FILE;
+    use baton_spec::service::LEAST_FILE;
 
     use super::super::tests::{listing, noise, pack, temp, write};
     use super::*;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 
 use super::layout::Layout;
 use super::partial::locked;
@@ -162,7 +162,7 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::baton_toml::service::LEAST_FILE;
+    use baton_spec::service::LEAST_FILE;
 
     use super::super::tests::{pack, temp, write};
     use super::*;

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
 
-use baton_protocol::artifact::manifest::ManifestEntry;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_release::manifest::ManifestEntry;
 
 use super::layout::{MANIFEST, TREE};
 use super::verify::read_digest;

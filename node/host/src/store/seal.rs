@@ -4,10 +4,10 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
-use baton_protocol::artifact::header::Header;
-use baton_protocol::artifact::manifest::{EntryKind, Manifest};
-use baton_protocol::failpoint::{self, Failpoint};
-use baton_protocol::id::ReleaseId;
+use baton_base::failpoint::{self, Failpoint};
+use baton_base::id::ReleaseId;
+use baton_release::header::Header;
+use baton_release::manifest::{EntryKind, Manifest};
 
 use super::layout::TREE;
 use super::tree::Tree;

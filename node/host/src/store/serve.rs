@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::sync::PoisonError;
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 
 use super::files::Files;
 use super::layout::MANIFEST;

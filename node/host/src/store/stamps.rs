@@ -8,10 +8,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use baton_protocol::artifact::chunker::Params;
-use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
-use baton_protocol::codec;
-use baton_protocol::id::ServiceName;
+use baton_base::codec;
+use baton_base::id::ServiceName;
+use baton_mesh::chunker::Params;
+use baton_release::manifest::{EntryKind, ManifestEntry};
 
 use super::layout::STAMPS;
 use super::tree::Tree;

@@ -5,9 +5,9 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 use baton_files::error::SourceError;
-use baton_protocol::artifact::chunker::Params;
-use baton_protocol::artifact::header::SignedHeader;
-use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry, ManifestError};
+use baton_mesh::chunker::Params;
+use baton_mesh::signed_header::SignedHeader;
+use baton_release::manifest::{EntryKind, ManifestEntry, ManifestError};
 use tempfile::TempDir;
 
 use super::*;
@@ -453,8 +453,9 @@ fn two_processes_cannot_have_one_store() {
 
 #[test]
 fn signatures_are_kept() {
-    use baton_protocol::artifact::header::{ReleaseSignature, Signature};
-    use baton_protocol::trust::credential::SignedCredential;
+    use baton_mesh::signed_header::ReleaseSignature;
+    use baton_mesh::trust::credential::SignedCredential;
+    use baton_mesh::trust::key::Signature;
     let (source, a) = (temp(), temp());
     write(source.path(), "f", b"x", 0o644);
     let store = Store::open(a.path()).unwrap();

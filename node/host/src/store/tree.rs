@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use baton_protocol::artifact::dedup::ChunkPlace;
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::manifest::{EntryKind, Manifest};
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_mesh::chunk::ChunkRef;
+use baton_release::dedup::ChunkPlace;
+use baton_release::manifest::{EntryKind, Manifest};
 
 use super::disk;
 use super::files::{Files, Use};

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use baton_files::error::StoreError;
 use baton_files::walk::RELEASE_MODE_BITS;
-use baton_protocol::agent::releases::CheckScope;
-use baton_protocol::artifact::dedup;
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
+use baton_mesh::chunk::ChunkRef;
+use baton_release::dedup;
+use baton_release::manifest::{EntryKind, ManifestEntry};
+use baton_rollout::agent::releases::CheckScope;
 use rustix::fs::{FileType, Stat};
 
 use super::owner::is_restricted;
@@ -131,7 +131,7 @@ mod tests {
     use std::path::PathBuf;
     use std::time::{Duration, SystemTime};
 
-    use baton_protocol::id::ReleaseId;
+    use baton_base::id::ReleaseId;
     use tempfile::TempDir;
 
     use super::super::Place;

@@ -2,10 +2,10 @@
 
 use std::str::FromStr;
 
-use baton_protocol::id::{GroupName, KeyId, KeyName, MeshId};
-use baton_protocol::time::UnixTime;
-use baton_protocol::trust::credential::{Credential, Rights, Scope, SignedCredential, Signer};
-use baton_protocol::trust::key::SecretKey;
+use baton_base::id::{GroupName, KeyId, KeyName, MeshId};
+use baton_base::time::UnixTime;
+use baton_mesh::trust::credential::{Credential, Rights, Scope, SignedCredential, Signer};
+use baton_mesh::trust::key::SecretKey;
 
 use super::token;
 use baton_api::caller::{Caller, person};

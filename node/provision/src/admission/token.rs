@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use baton_protocol::id::{GroupName, LogIndex, NodeId};
-use baton_protocol::membership::Address;
-use baton_protocol::time::UnixTime;
-use baton_protocol::trust::certificate::{MemberRole, ServerRights};
-use baton_protocol::trust::credential::Scope;
-use baton_protocol::trust::key::SecretKey;
-use baton_protocol::trust::token::{Contacts, JoinToken, KnownVoters, Terms};
+use baton_base::id::{GroupName, LogIndex, NodeId};
+use baton_base::time::UnixTime;
+use baton_mesh::membership::Address;
+use baton_mesh::trust::certificate::{MemberRole, ServerRights};
+use baton_mesh::trust::credential::Scope;
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::{Contacts, JoinToken, KnownVoters, Terms};
 
 use baton_api::caller::{Caller, person};
 use baton_api::exit::Failed;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::baton_toml::container::check_variable;
-use baton_protocol::baton_toml::service::{self, Probe};
+use baton_spec::container::check_variable;
+use baton_spec::service::{self, Probe};
 use serde_json::Value;
 
 use super::Request;

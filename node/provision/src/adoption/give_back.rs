@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use baton_protocol::fleet::policy::PolicyChange;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::fleet::policy::PolicyChange;
 
 use super::{leave, load, restart_here};
 use baton_api::caller::{Caller, person};

@@ -13,9 +13,9 @@ mod subject;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use baton_protocol::fleet::command::Direction;
-use baton_protocol::fleet::group::Standing;
-use baton_protocol::id::{GroupName, ReleaseId};
+use baton_base::id::{GroupName, ReleaseId};
+use baton_rollout::fleet::command::Direction;
+use baton_rollout::fleet::group::Standing;
 use give_back::clean_up;
 
 use baton_api::caller::{Caller, person};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use baton_protocol::agent::port::foreign;
-use baton_protocol::baton_toml::service::{Probe, Readiness};
+use baton_rollout::agent::port::foreign;
+use baton_spec::service::{Probe, Readiness};
 
 use super::{Request, kept};
 use baton_api::exit::Failed;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use super::Request;
 use super::container::RunningContainer;

@@ -9,12 +9,12 @@ mod unit;
 use std::path::{Path, PathBuf};
 
 use baton_api::systemctl::systemctl;
+use baton_base::id::GroupName;
 use baton_files::access::Access;
 use baton_files::file::replace;
 use baton_files::paths::{DEFAULT_CONFIG, current_link};
 use baton_host::config::{Config, GroupConfig, edit};
 use baton_host::store::write_atomically_with;
-use baton_protocol::id::GroupName;
 use baton_service::adopted::WORKERS_LINK;
 use baton_service::conversion::{Conversion, forget_start};
 use baton_service::removal::remove_units;

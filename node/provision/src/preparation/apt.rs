@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use baton_base::text::shorten;
 use baton_files::access::Access;
-use baton_protocol::text::shorten;
 
 use super::change::{at, output};
 use super::turn::{self, WAITS_AT_MOST, progress};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::behind::{Behind, HEALTH_PATH};
-use baton_protocol::fleet::settings::definition::Domains;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::behind::{Behind, HEALTH_PATH};
+use baton_rollout::fleet::settings::definition::Domains;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::lines::LinesChange;
 use baton_api::systemctl::systemctl;
 use baton_balancer::configuration::files::difference;
+use baton_base::id::GroupName;
+use baton_base::text::shorten;
 use baton_files::access::{Access, temporary_file};
 use baton_files::file::{Replacement, replace};
 use baton_files::paths::DEFAULT_CONFIG;
@@ -19,9 +21,7 @@ use baton_host::nginx::own_lines::OwnLines;
 use baton_host::nginx::site_rules::Facts;
 use baton_host::processes;
 use baton_host::site::{self, Edition, Site};
-use baton_protocol::baton_toml::site::SiteRules;
-use baton_protocol::id::GroupName;
-use baton_protocol::text::shorten;
+use baton_spec::site::SiteRules;
 
 /// Bytes of a program's errors that a message quotes.
 const QUOTED_BYTES_MAX: usize = 1000;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 
-use baton_protocol::domain::Domain;
-use baton_protocol::fleet::settings::definition::Domains;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::domain::Domain;
+use baton_rollout::fleet::settings::definition::Domains;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;

@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 use std::path::Path;
 
-use baton_protocol::fleet::settings::definition::GroupKind;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_rollout::fleet::settings::definition::GroupKind;
 
 use super::change::{Change, NewFile, Rights, output};
 use super::{Plan, Request};

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use baton_base::id::GroupName;
 use baton_files::access::Access;
 use baton_files::file::replace_private;
 use baton_host::line_files::{self, PRESETS, Preset, is_preset, place, text_at};
 use baton_host::preparation_records::{Written, hash, store};
 use baton_host::site;
-use baton_protocol::fleet::settings::lines::{LINES_BYTES_MAX, LinePart, Lines};
-use baton_protocol::id::GroupName;
+use baton_rollout::fleet::settings::lines::{LINES_BYTES_MAX, LinePart, Lines};
 use serde::{Deserialize, Serialize};
 
 use super::change::{NewFile, Rights, at, delete, indented, output};

@@ -7,7 +7,7 @@ use std::fs::{File, Metadata};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use serde::{Deserialize, Serialize};
 
 use super::change::{Change, NewFile, Rights, entry, output};

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use baton_api::settings::SettingsView;
 use baton_balancer::domains::certificate::Bundle;
+use baton_base::id::GroupName;
 use baton_host::nginx::site_settings::Hop;
-use baton_protocol::fleet::document::site::SiteSettings;
-use baton_protocol::fleet::settings::definition::GroupKind;
-use baton_protocol::fleet::settings::lines::{LinePart, Lines};
-use baton_protocol::id::GroupName;
+use baton_rollout::fleet::document::site::SiteSettings;
+use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::fleet::settings::lines::{LinePart, Lines};
 use serde::{Deserialize, Serialize};
 
 use super::behind::Outer;

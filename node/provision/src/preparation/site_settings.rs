@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use baton_base::id::GroupName;
 use baton_files::access::Access;
 use baton_files::file::replace;
 use baton_host::line_files::{self, DOMAIN_UPLOADS, SITE_UPLOADS, place, text_at};
@@ -9,8 +10,7 @@ use baton_host::nginx::own_lines::sets;
 use baton_host::nginx::site_settings::{Hop, STEM};
 use baton_host::preparation_records::Written;
 use baton_host::site;
-use baton_protocol::fleet::document::site::SiteSettings;
-use baton_protocol::id::GroupName;
+use baton_rollout::fleet::document::site::SiteSettings;
 
 use super::change::{Change, at, delete, indented, output};
 use super::{Plan, Request};

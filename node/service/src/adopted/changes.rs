@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use super::OwnFiles;
 use super::files::Difference;

@@ -9,7 +9,7 @@ pub mod files;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 
 use crate::directory::{Directory, persist};
 use baton_files::access::Access;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 use tokio::runtime::Handle;
 
 use baton_files::engine::Engine;

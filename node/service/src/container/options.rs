@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::baton_toml::container::ContainerSpec;
-use baton_protocol::baton_toml::service::Run;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_spec::container::ContainerSpec;
+use baton_spec::service::Run;
 use tokio::time::timeout;
 
 use super::log_limit;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::fleet::settings::definition::{GroupKind, Layout};
-use baton_protocol::slot::Slot;
+use baton_rollout::fleet::settings::definition::{GroupKind, Layout};
+use baton_rollout::slot::Slot;
 use serde::{Deserialize, Serialize};
 
 use super::inspection::{Change, Present, inspect, names};

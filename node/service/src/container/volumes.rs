@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use baton_api::text::named;
 use baton_files::image::Places;

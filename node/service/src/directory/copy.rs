@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 
 use super::anchor::Changes as _;
 use super::anchor::{Anchor, Limits};

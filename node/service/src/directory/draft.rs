@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use baton_base::id::ReleaseId;
 use baton_host::hash_cache::HashCache;
-use baton_protocol::id::ReleaseId;
 
 use super::anchor::Changes as _;
 use super::record::WholeHashes;

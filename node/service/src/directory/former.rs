@@ -3,7 +3,7 @@
 use std::io;
 
 use baton_host::nginx::site_rules::FORMER_VIEW;
-use baton_protocol::agent::steering::FILES_LINGER;
+use baton_rollout::agent::steering::FILES_LINGER;
 
 use super::anchor::Changes as _;
 use super::{Directory, step};

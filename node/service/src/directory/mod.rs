@@ -52,9 +52,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use baton_protocol::artifact::manifest::Manifest;
-use baton_protocol::artifact::path::SafePath;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_base::path::SafePath;
+use baton_release::manifest::Manifest;
 
 pub(crate) use anchor::{Anchor, Changes, Limits};
 pub(crate) use draft::Draft;

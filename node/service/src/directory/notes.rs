@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use baton_protocol::agent::report::NOTES_MAX;
+use baton_rollout::agent::report::NOTES_MAX;
 
 /// Notes of one group that nobody has taken yet. The log of the daemon has each of them, too.
 #[derive(Clone, Debug, Default)]

@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 
 use super::anchor::Changes as _;
 use super::anchor::{Anchor, make_directory};

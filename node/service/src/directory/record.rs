@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use baton_host::hash_cache::HashCache;
 use baton_host::store::{digest, read_digest};
-use baton_protocol::artifact::header::ChunkRef;
+use baton_mesh::chunk::ChunkRef;
 use rustix::fs::{Mode, OFlags, open};
 use serde::{Deserialize, Serialize};
 

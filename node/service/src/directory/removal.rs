@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 
 use super::anchor::Anchor;
 use super::anchor::Changes as _;

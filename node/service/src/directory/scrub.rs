@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use baton_base::id::ChunkHash;
 use baton_host::differences::{Differences, Expected};
-use baton_protocol::id::ChunkHash;
 
 use super::record::Content;
 use super::site::View;

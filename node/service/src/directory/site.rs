@@ -5,7 +5,7 @@ use std::io;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 
 use super::anchor::Anchor;
 use super::anchor::Changes as _;

@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 use rustix::fs::{Mode, OFlags, open, statvfs};
 
 use super::anchor::Anchor;

@@ -7,8 +7,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::manifest::{EntryKind, Manifest};
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_release::manifest::{EntryKind, Manifest};
 
 use super::Directory;
 use super::anchor::Changes as _;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::fleet::proxies;
-use baton_protocol::id::{ReleaseId, RevisionId};
+use baton_base::id::{ReleaseId, RevisionId};
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::fleet::proxies;
 
 use super::Service;
 use crate::launch::Launch;

@@ -12,17 +12,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_protocol::agent::controller::{Balance, ServiceAction};
-use baton_protocol::agent::port::PortCheck;
-use baton_protocol::agent::service::ProbeFailure;
-use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::agent::warm_up::WarmUp;
-use baton_protocol::baton_toml::service::{Probe, Run};
-use baton_protocol::failpoint::{self, Failpoint};
-use baton_protocol::fleet::canary::Weight;
-use baton_protocol::id::{GroupName, ReleaseId, RevisionId};
-use baton_protocol::slot::InstanceName;
-use baton_protocol::time;
+use baton_base::failpoint::{self, Failpoint};
+use baton_base::id::{GroupName, ReleaseId, RevisionId};
+use baton_base::time;
+use baton_rollout::agent::controller::{Balance, ServiceAction};
+use baton_rollout::agent::port::PortCheck;
+use baton_rollout::agent::service::ProbeFailure;
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::agent::warm_up::WarmUp;
+use baton_rollout::fleet::canary::Weight;
+use baton_rollout::slot::InstanceName;
+use baton_spec::service::{Probe, Run};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use baton_protocol::agent::port::{PortCheck, PortVerdict};
-use baton_protocol::agent::service::ServiceEvent;
+use baton_rollout::agent::port::{PortCheck, PortVerdict};
+use baton_rollout::agent::service::ServiceEvent;
 
 use super::Service;
 use crate::kind::Start;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use baton_protocol::agent::service::{ProbeFailure, ServiceEvent, WorkerState, pause_until_ready};
-use baton_protocol::baton_toml::service::Probe;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_rollout::agent::service::{ProbeFailure, ServiceEvent, WorkerState, pause_until_ready};
+use baton_spec::service::Probe;
 
 use super::{COUNT_EVERY, Service};
 use crate::supervisor::Supervisor;

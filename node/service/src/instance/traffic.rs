@@ -3,11 +3,11 @@
 use std::io;
 use std::net::SocketAddr;
 
-use baton_protocol::agent::controller::Balance;
-use baton_protocol::agent::service::ProbeFailure;
-use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::agent::shutdown::{Input, ShutdownDrain, Step};
-use baton_protocol::failpoint::{self, Failpoint};
+use baton_base::failpoint::{self, Failpoint};
+use baton_rollout::agent::controller::Balance;
+use baton_rollout::agent::service::ProbeFailure;
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::agent::shutdown::{Input, ShutdownDrain, Step};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 

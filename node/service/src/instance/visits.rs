@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use baton_protocol::agent::service::ServiceEvent;
-use baton_protocol::agent::visit::{Tour, VisitOrder};
-use baton_protocol::baton_toml::question::HttpQuestion;
-use baton_protocol::baton_toml::service::Probe;
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::agent::visit::{Tour, VisitOrder};
+use baton_spec::question::HttpQuestion;
+use baton_spec::service::Probe;
 use hyper::Uri;
 
 use super::Service;

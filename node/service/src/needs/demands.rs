@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::baton_toml::runtime::{DIRECTORY, Tool};
-use baton_protocol::baton_toml::service::{BuildSpec, Probe, Recipe, ServiceFile, ServiceSpec};
+use baton_spec::runtime::{DIRECTORY, Tool};
+use baton_spec::service::{BuildSpec, Probe, Recipe, ServiceFile, ServiceSpec};
 use elf::ElfStream;
 use elf::abi::{
     DT_NEEDED, DT_RPATH, DT_RUNPATH, EM_386, EM_AARCH64, EM_ARM, EM_RISCV, EM_X86_64, SHT_DYNSYM,

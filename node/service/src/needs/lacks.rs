@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use baton_protocol::baton_toml::runtime::{Tool, is_package};
+use baton_spec::runtime::{Tool, is_package};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 

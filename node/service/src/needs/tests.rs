@@ -1,6 +1,6 @@
 use std::fs;
 
-use baton_protocol::baton_toml::service::parse;
+use baton_spec::service::parse;
 
 use super::demands::{before_build, of_build, of_release};
 use super::lacks::{Lacks, installed, package_of};

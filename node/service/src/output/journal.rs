@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Read as _};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use serde_json::Value;
 
 use super::{BUILD, NGINX, Page, unit_of_builds, unit_of_nginx};

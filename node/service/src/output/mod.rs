@@ -3,8 +3,8 @@
 mod files;
 mod journal;
 
-use baton_protocol::id::GroupName;
-use baton_protocol::slot::Slot;
+use baton_base::id::GroupName;
+use baton_rollout::slot::Slot;
 use regex::{Regex, RegexBuilder};
 
 use super::kind::{Init, ServiceKind, Start};
@@ -139,7 +139,7 @@ impl<'a> Page<'a> {
     fn offer(&mut self, time_micros: Option<u64>, source: &str, text: &[u8]) {
         let mut text = without_colors(&String::from_utf8_lossy(text));
         if text.len() > LINE_BYTES_MAX {
-            text = baton_protocol::text::shorten(&text, LINE_BYTES_MAX);
+            text = baton_base::text::shorten(&text, LINE_BYTES_MAX);
         }
         if self.pattern.as_ref().is_none_or(|it| it.is_match(&text)) {
             self.bytes += text.len() + source.len() + LINE_OVERHEAD;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use baton_host::user::ProcessUser;
-use baton_protocol::agent::service::ProbeFailure;
-use baton_protocol::baton_toml::service::{Probe, Readiness};
+use baton_rollout::agent::service::ProbeFailure;
+use baton_spec::service::{Probe, Readiness};
 
 use super::probe;
 use crate::secrets::Secrets;

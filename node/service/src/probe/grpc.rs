@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::connect;
 use crate::command;
 use crate::secrets::Secrets;
-use baton_protocol::agent::service::ProbeFailure;
+use baton_rollout::agent::service::ProbeFailure;
 
 /// Bytes of an answer that are read. A real one has seven.
 const ANSWER_BYTES_MAX: usize = 1024;

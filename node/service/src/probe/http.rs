@@ -2,9 +2,9 @@
 
 use std::num::NonZeroU16;
 
-use baton_protocol::agent::service::ProbeFailure;
-use baton_protocol::baton_toml::question::HttpQuestion;
-use baton_protocol::baton_toml::service::http_port;
+use baton_rollout::agent::service::ProbeFailure;
+use baton_spec::question::HttpQuestion;
+use baton_spec::service::http_port;
 use http_body_util::{BodyExt, Empty};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;

@@ -12,8 +12,8 @@ mod tls;
 use std::ffi::OsString;
 use std::path::Path;
 
-use baton_protocol::agent::service::ProbeFailure;
-use baton_protocol::baton_toml::service::{Probe, Readiness};
+use baton_rollout::agent::service::ProbeFailure;
+use baton_spec::service::{Probe, Readiness};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::timeout;

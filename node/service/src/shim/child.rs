@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
 use std::time::Duration;
 
+use baton_base::codec;
 use baton_host::kernel;
-use baton_protocol::codec;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 use rustix::time::clock_gettime;

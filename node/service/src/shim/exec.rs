@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use baton_protocol::backoff::Backoff;
+use baton_base::backoff::Backoff;
 use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::sync::mpsc;

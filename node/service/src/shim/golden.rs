@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use baton_protocol::codec;
-use baton_protocol::id::ReleaseId;
+use baton_base::codec;
+use baton_base::id::ReleaseId;
 use serde::Serialize;
 
 use super::identity::Identity;

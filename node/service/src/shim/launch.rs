@@ -12,7 +12,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 
-use baton_protocol::codec;
+use baton_base::codec;
 use serde::{Deserialize, Serialize};
 
 use super::containment::MARK;

@@ -1,7 +1,7 @@
 //! Messages between the daemon and a shim on `shim.sock`.
 //!
 //! A frame is its length (4 bytes, big-endian) and then a value in the format of
-//! [`codec`](baton_protocol::codec), which begins with a version byte. A connection carries one request at a
+//! [`codec`](baton_base::codec), which begins with a version byte. A connection carries one request at a
 //! time, each with one [`Response`]. After [`Request::Subscribe`] it carries only [`Event`]s. Newer daemons
 //! talk to older shims, so the enums only grow at the end.
 
@@ -10,9 +10,9 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::codec;
-use baton_protocol::id::{GroupName, ReleaseId, Version};
-use baton_protocol::limits::CONTROL_FRAME_BYTES_MAX;
+use baton_base::codec;
+use baton_base::id::{GroupName, ReleaseId, Version};
+use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};

@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use baton_protocol::codec;
+use baton_base::codec;
 use serde::{Deserialize, Serialize};
 
 use super::identity::Identity;

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use baton_protocol::agent::service::WorkerState;
-use baton_protocol::baton_toml::service::Run;
-use baton_protocol::fleet::once::Seat;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_rollout::agent::service::WorkerState;
+use baton_rollout::fleet::once::Seat;
+use baton_spec::service::Run;
 use tokio::process::Command;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 

@@ -9,10 +9,10 @@ pub mod shim;
 pub(super) mod shim_workers;
 pub mod unit;
 
-use baton_protocol::agent::service::WorkerState;
-use baton_protocol::baton_toml::service::Run;
-use baton_protocol::fleet::once::Seat;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_rollout::agent::service::WorkerState;
+use baton_rollout::fleet::once::Seat;
+use baton_spec::service::Run;
 
 use super::launch::{Audience, Launch};
 use super::settings::SettingsFiles;

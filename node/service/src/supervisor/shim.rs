@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use baton_protocol::agent::service::WorkerState;
-use baton_protocol::baton_toml::service::Run;
-use baton_protocol::fleet::once::Seat;
-use baton_protocol::id::{GroupName, ReleaseId};
-use baton_protocol::limits::REASON_BYTES_MAX;
-use baton_protocol::text;
+use baton_base::id::{GroupName, ReleaseId};
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::text;
+use baton_rollout::agent::service::WorkerState;
+use baton_rollout::fleet::once::Seat;
+use baton_spec::service::Run;
 use tokio::sync::mpsc;
 
 use super::shim_workers::ShimWorkers;

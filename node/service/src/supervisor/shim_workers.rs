@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use baton_base::id::GroupName;
 use baton_host::store::write_atomically;
-use baton_protocol::agent::service::WorkerState;
-use baton_protocol::agent::worker_orders::WorkerOrder;
-use baton_protocol::baton_toml::service::Run;
-use baton_protocol::id::GroupName;
+use baton_rollout::agent::service::WorkerState;
+use baton_rollout::agent::worker_orders::WorkerOrder;
+use baton_spec::service::Run;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::shim::in_words;

@@ -5,8 +5,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use baton_protocol::baton_toml::service::Run;
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
+use baton_spec::service::Run;
 
 use super::environment;
 use super::unit_file::{Program, frame};

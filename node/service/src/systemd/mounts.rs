@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 
 use baton_host::mounts::{self, Mount};
 use baton_host::store::release_of_tree;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use baton_protocol::baton_toml::service::Run;
+use baton_spec::service::Run;
 
 use baton_api::systemctl::quoted;
 

@@ -7,8 +7,8 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use baton_protocol::id::GroupName;
-use baton_protocol::limits::JOB_STOP_WITHIN;
+use baton_base::id::GroupName;
+use baton_base::limits::JOB_STOP_WITHIN;
 use tokio::time::sleep;
 use zbus::zvariant::OwnedObjectPath;
 

@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::baton_toml::service::Run;
+use baton_spec::service::Run;
 
 use super::environment::Exports;
 use super::stop::Stop;

@@ -1,6 +1,6 @@
 //! Files that a page names, and that a browser fetches to show it.
 
-use baton_protocol::agent::visit::Kind;
+use baton_rollout::agent::visit::Kind;
 use html5gum::{DefaultEmitter, Token, Tokenizer};
 use url::Url;
 

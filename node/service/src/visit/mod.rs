@@ -8,11 +8,11 @@ mod tests;
 
 use std::time::Duration;
 
-use baton_protocol::agent::visit::{Answer, Kind, Site, Stop};
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::baton_toml::question::HttpQuestion;
-use baton_protocol::limits::PAGE_BYTES_MAX;
-use baton_protocol::text;
+use baton_base::limits::PAGE_BYTES_MAX;
+use baton_base::text;
+use baton_release::header::ReadHeader as _;
+use baton_rollout::agent::visit::{Answer, Kind, Site, Stop};
+use baton_spec::question::HttpQuestion;
 use futures::StreamExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;

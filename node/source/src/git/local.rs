@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use baton_protocol::artifact::origin::Origin;
+use baton_release::origin::Origin;
 
 use super::command::git;
 use super::without_credentials;

@@ -9,8 +9,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_protocol::artifact::origin::Origin;
-use baton_protocol::id::Version;
+use baton_base::id::Version;
+use baton_release::origin::Origin;
 
 use super::contents::{self, Contents};
 use super::github::Token;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use baton_protocol::text;
+use baton_base::text;
 use reqwest::header::HeaderMap;
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use baton_protocol::artifact::origin::Origin;
+use baton_release::origin::Origin;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 

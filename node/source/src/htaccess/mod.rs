@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use baton_files::saved;
-use baton_protocol::baton_toml::site::{ANY_DIRECTORY, CLOSED_MAX, check_closed, closes};
+use baton_spec::site::{ANY_DIRECTORY, CLOSED_MAX, check_closed, closes};
 
 pub use parser::Line;
 use parser::{Action, Htaccess, Rewrite};

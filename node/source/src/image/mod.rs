@@ -9,8 +9,8 @@ use std::io::{self, BufReader, BufWriter, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_protocol::baton_toml::service;
-use baton_protocol::id::Version;
+use baton_base::id::Version;
+use baton_spec::service;
 use serde_json::Value;
 
 use super::archive::{Archive, Format};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use baton_protocol::baton_toml::site::{ANY_DIRECTORY, CLOSED_MAX, closes};
-use baton_protocol::text::shorten;
+use baton_base::text::shorten;
+use baton_spec::site::{ANY_DIRECTORY, CLOSED_MAX, closes};
 
 use super::knowledge::Kind;
 use super::proposal::{Proposal, matcher};

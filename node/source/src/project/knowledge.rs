@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::baton_toml::runtime::Tool;
+use baton_spec::runtime::Tool;
 use serde::Deserialize;
 
 /// Files with entries, in the order in which they are tried. Most projects have a `package.json` for their assets.

@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::id::ServiceName;
+use baton_base::id::ServiceName;
 
 use crate::working_copy::WorkingCopy;
 use baton_api::exit::Failed;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use baton_protocol::baton_toml::container::check_variable;
-use baton_protocol::limits::{TASKS_MAX, WORKERS_MAX};
+use baton_base::limits::{TASKS_MAX, WORKERS_MAX};
+use baton_spec::container::check_variable;
 use regex_lite::Regex;
 
 use super::data;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use baton_protocol::baton_toml::runtime::Tool;
+use baton_spec::runtime::Tool;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
 

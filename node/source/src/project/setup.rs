@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use baton_api::view::{GroupView, NodeView};
-use baton_protocol::trust::certificate::MemberRole;
+use baton_mesh::trust::certificate::MemberRole;
 use toml_edit::value;
 
 use super::declared::has_word;

@@ -3,7 +3,7 @@ mod declared;
 mod runtimes;
 mod setups;
 
-use baton_protocol::baton_toml::service::{Probe, ServiceFile, parse};
+use baton_spec::service::{Probe, ServiceFile, parse};
 
 use super::knowledge::{Condition, Rule};
 use super::*;

@@ -1,7 +1,7 @@
 //! Versions of runtimes, from the places at which a project declares them.
 
-use baton_protocol::baton_toml::runtime::Tool;
-use baton_protocol::text::shorten;
+use baton_base::text::shorten;
+use baton_spec::runtime::Tool;
 use serde_json::Value;
 
 use super::files::Project;

@@ -7,11 +7,11 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::manifest::EntryKind;
-use baton_protocol::codec;
-use baton_protocol::id::{ChunkHash, KeyId};
-use baton_protocol::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX};
+use baton_base::codec;
+use baton_base::id::{ChunkHash, KeyId};
+use baton_base::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX};
+use baton_mesh::chunk::ChunkRef;
+use baton_release::manifest::EntryKind;
 
 use super::{GREETING, Kind, List, MISSING, RECEIVED};
 use crate::{Source, temporary_directory};

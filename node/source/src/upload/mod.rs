@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 
 use baton_api::exit::Failed;
 use baton_api::view::bytes;
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::manifest::ManifestEntry;
-use baton_protocol::artifact::origin::Origin;
-use baton_protocol::id::Version;
+use baton_base::id::Version;
+use baton_mesh::chunk::ChunkRef;
+use baton_release::manifest::ManifestEntry;
+use baton_release::origin::Origin;
 use serde::{Deserialize, Serialize};
 
 pub use sender::{Sent, Upload};

@@ -6,11 +6,11 @@ use std::io::{self, BufRead, Read as _, Write};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::artifact::chunker::Params;
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::manifest::{EntryKind, ManifestEntry};
-use baton_protocol::codec;
-use baton_protocol::id::ChunkHash;
+use baton_base::codec;
+use baton_base::id::ChunkHash;
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::chunker::Params;
+use baton_release::manifest::{EntryKind, ManifestEntry};
 
 use super::{GREETING, Kind, List, MISSING, RECEIVED};
 use crate::{Source, definition};

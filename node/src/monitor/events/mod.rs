@@ -1,6 +1,6 @@
 //! Events that this node has found. They are kept on disk, so that streams and notifications go on after a restart.
 //!
-//! `watch` finds the events, by `baton_protocol::monitor`.
+//! `watch` finds the events, by `baton_rollout::monitor`.
 
 mod watch;
 
@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use baton_protocol::monitor::event::{Event, EventKind};
-use baton_protocol::monitor::observer::Observer;
+use baton_rollout::monitor::event::{Event, EventKind};
+use baton_rollout::monitor::observer::Observer;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch::Sender};
 
@@ -176,9 +176,9 @@ impl EventLog {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::time::UnixTime;
+    use baton_base::time::UnixTime;
 
-    use baton_protocol::fleet::Fleet;
+    use baton_rollout::fleet::Fleet;
 
     use super::*;
 

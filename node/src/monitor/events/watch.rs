@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use baton_protocol::id::NodeId;
-use baton_protocol::monitor::event::Event;
-use baton_protocol::monitor::observer::{Observer, Presence, Silence};
+use baton_base::id::NodeId;
+use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
+use baton_rollout::monitor::event::Event;
+use baton_rollout::monitor::observer::{Observer, Presence, Silence};
 use serde::de::IgnoredAny;
 
 use crate::monitor::Monitor;

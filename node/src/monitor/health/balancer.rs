@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::agent::balancer::{AgentLink, BalancerReading, BalancerStatus};
-use baton_protocol::agent::listing::List;
-use baton_protocol::agent::remark::{Effect, Remark};
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use baton_protocol::node::Node;
-use baton_protocol::slot::{ServerName, Slot};
+use baton_rollout::agent::balancer::{AgentLink, BalancerReading, BalancerStatus};
+use baton_rollout::agent::listing::List;
+use baton_rollout::agent::remark::{Effect, Remark};
+use baton_rollout::slot::{ServerName, Slot};
 
 use baton_api::health::{BalancerFault, BalancerProblem, BalancerRemark};
 use baton_balancer::checks::Checks;
@@ -132,7 +132,7 @@ fn faults(
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::agent::balancer::Server;
+    use baton_rollout::agent::balancer::Server;
 
     use super::*;
 

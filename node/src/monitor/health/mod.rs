@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use baton_protocol::agent::balancer::BalancerReading;
-use baton_protocol::agent::report::{Condition, ServiceReport};
-use baton_protocol::fleet::group::{Group, Standing};
-use baton_protocol::id::{GroupName, NodeId};
-use baton_protocol::membership::FULL_MESH_MAX;
+use baton_base::id::{GroupName, NodeId};
+use baton_base::time::Instant;
+use baton_mesh::membership::FULL_MESH_MAX;
 use baton_protocol::node::Node;
-use baton_protocol::slot::ServerName;
-use baton_protocol::time::Instant;
+use baton_rollout::agent::balancer::BalancerReading;
+use baton_rollout::agent::report::{Condition, ServiceReport};
+use baton_rollout::fleet::group::{Group, Standing};
+use baton_rollout::slot::ServerName;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 

@@ -5,14 +5,14 @@ use std::fs::DirEntry;
 
 use baton_api::health::LocalSetup;
 use baton_balancer::program;
+use baton_base::id::GroupName;
 use baton_host::config::Config;
 use baton_host::nginx::site_settings::Hop;
 use baton_host::{follower_state, line_files, site};
-use baton_protocol::fleet::document::site::SiteSettings;
-use baton_protocol::fleet::settings::definition::GroupKind;
-use baton_protocol::fleet::settings::lines::{LinePart, Lines};
-use baton_protocol::id::GroupName;
 use baton_protocol::node::Node;
+use baton_rollout::fleet::document::site::SiteSettings;
+use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::fleet::settings::lines::{LinePart, Lines};
 
 /// Facts of the log that the comparison needs.
 pub(super) struct Setup {

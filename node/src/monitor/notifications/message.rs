@@ -1,6 +1,6 @@
 //! Event in the form that a destination takes. Parts of the text come from services, so each form escapes them.
 
-use baton_protocol::monitor::event::Event;
+use baton_rollout::monitor::event::Event;
 use data_encoding::{BASE64, BASE64_MIME};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -99,8 +99,8 @@ fn header_text(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::monitor::event::EventKind;
-    use baton_protocol::time::UnixTime;
+    use baton_base::time::UnixTime;
+    use baton_rollout::monitor::event::EventKind;
 
     use super::*;
 

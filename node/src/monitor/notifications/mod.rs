@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use baton_protocol::backoff::Backoff;
-use baton_protocol::monitor::claims::{Claim, NotificationId, SEND_WITHIN, Turn};
-use baton_protocol::monitor::event::{Event, EventKind};
+use baton_base::backoff::Backoff;
+use baton_rollout::monitor::claims::{Claim, NotificationId, SEND_WITHIN, Turn};
+use baton_rollout::monitor::event::{Event, EventKind};
 use futures::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};

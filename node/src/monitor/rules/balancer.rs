@@ -8,7 +8,7 @@ use baton_api::fix::Fix;
 use baton_api::health::{BalancerFault, BalancerProblem};
 use baton_api::view::GroupView;
 use baton_host::config::BalancerKind;
-use baton_protocol::released_text;
+use baton_rollout::released_text;
 
 /// Topic of a balancer that cannot be read.
 pub const UNREADABLE: &str = "unreadable";

@@ -3,7 +3,7 @@
 use baton_api::finding::{Finding, FindingKind};
 use baton_api::fix::Fix;
 use baton_api::view::named;
-use baton_protocol::fleet::settings::newcomers::Lack;
+use baton_rollout::fleet::settings::newcomers::Lack;
 
 use super::Observations;
 

@@ -1,8 +1,8 @@
 //! Problems of groups, as the leader sees them at this moment.
 
-use baton_protocol::coordinator::once::Placement;
-use baton_protocol::fleet::health::AlarmKind;
-use baton_protocol::fleet::settings::definition::GroupKind;
+use baton_rollout::coordinator::once::Placement;
+use baton_rollout::fleet::health::AlarmKind;
+use baton_rollout::fleet::settings::definition::GroupKind;
 
 use super::{Observations, balancer, servers};
 use baton_api::finding::{Finding, FindingKind};

@@ -19,8 +19,8 @@ pub(super) mod sites;
 
 use std::net::IpAddr;
 
-use baton_protocol::agent::reach::is_private;
-use baton_protocol::monitor::problems::Tracker;
+use baton_rollout::agent::reach::is_private;
+use baton_rollout::monitor::problems::Tracker;
 
 use baton_api::finding::Finding;
 use baton_api::fix::{Fix, Reader};
@@ -175,7 +175,7 @@ impl WithNotices for Status {
 
 #[cfg(test)]
 mod tests {
-    use baton_protocol::time::UnixTime;
+    use baton_base::time::UnixTime;
     use serde_json::json;
 
     use super::*;

@@ -1,8 +1,8 @@
 //! Notices that are no problems: what is under way, and what a person should know.
 
-use baton_protocol::fleet::settings::definition::GroupKind;
-use baton_protocol::limits::REASON_BYTES_MAX;
-use baton_protocol::text::shorten;
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::text::shorten;
+use baton_rollout::fleet::settings::definition::GroupKind;
 
 use super::{Observations, groups};
 use baton_api::fix::Reader;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 
 use super::Observations;
 use super::files::FULL_BELOW_BYTES;

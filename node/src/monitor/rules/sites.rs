@@ -1,6 +1,6 @@
 //! Problems that the visit of a real site has found.
 
-use baton_protocol::monitor::problems::UsualStatus;
+use baton_rollout::monitor::problems::UsualStatus;
 
 use super::Observations;
 use baton_api::finding::{Finding, FindingKind, Severity};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use baton_protocol::id::{GroupName, NodeId};
-use baton_protocol::monitor::followers::{Presence, Sighting};
+use baton_base::id::{GroupName, NodeId};
+use baton_rollout::monitor::followers::{Presence, Sighting};
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use baton_protocol::monitor::event::Event;
-use baton_protocol::monitor::problems::Tracker;
+use baton_rollout::monitor::event::Event;
+use baton_rollout::monitor::problems::Tracker;
 use serde::{Deserialize, Serialize};
 
 use super::EVENTS_DIRECTORY;

@@ -1,8 +1,8 @@
 //! Events for the lasting changes in the list of problems.
 
-use baton_protocol::monitor::event::{Event, EventKind};
-use baton_protocol::monitor::problems::Changes;
-use baton_protocol::time::UnixTime;
+use baton_base::time::UnixTime;
+use baton_rollout::monitor::event::{Event, EventKind};
+use baton_rollout::monitor::problems::Changes;
 
 use baton_api::finding::{Announcement, Finding};
 use baton_api::fix::Reader;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use baton_protocol::id::LogIndex;
-use baton_protocol::membership::FULL_MESH_MAX;
+use baton_base::id::LogIndex;
+use baton_mesh::membership::FULL_MESH_MAX;
 
 use super::sites::Visits;
 use super::{Survey, news};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use baton_protocol::id::GroupName;
-use baton_protocol::monitor::problems::UsualStatus;
-use baton_protocol::monitor::visits::{Outcome, Streak};
+use baton_base::id::GroupName;
+use baton_rollout::monitor::problems::UsualStatus;
+use baton_rollout::monitor::visits::{Outcome, Streak};
 use futures::future::join_all;
 
 use super::Survey;

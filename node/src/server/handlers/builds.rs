@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use baton_protocol::codec;
-use baton_protocol::fleet::build_call::{BuildCall, BuildRefusal};
-use baton_protocol::id::{GroupName, LogIndex};
-use baton_protocol::limits::CONTROL_FRAME_BYTES_MAX;
+use baton_base::codec;
+use baton_base::id::{GroupName, LogIndex};
+use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
+use baton_rollout::fleet::build_call::{BuildCall, BuildRefusal};
 
 use super::{Body, Node, Reply, look, parsed};
 use crate::monitor::builder;

@@ -7,12 +7,12 @@ use axum::Json;
 use axum::extract::{Path, State};
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::problem::{Problem, ProblemKind};
-use baton_protocol::fleet::document::preview::Preview;
-use baton_protocol::fleet::event::Refusal;
-use baton_protocol::fleet::policy::Strategy;
-use baton_protocol::id::GroupName;
-use baton_protocol::level::Level;
+use baton_base::id::GroupName;
+use baton_base::level::Level;
 use baton_protocol::node::Operation;
+use baton_rollout::fleet::document::preview::Preview;
+use baton_rollout::fleet::event::Refusal;
+use baton_rollout::fleet::policy::Strategy;
 
 use super::{Body, Node, Reply, look, operate, parsed};
 use crate::driver::NodeHandle;

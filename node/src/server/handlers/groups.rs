@@ -3,11 +3,11 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_api::request::SuspensionRequest;
-use baton_protocol::fleet::command::Command;
-use baton_protocol::fleet::settings::SettingsCommand;
-use baton_protocol::fleet::suspension::SuspensionOrder;
-use baton_protocol::id::{GateName, GroupName, NodeName};
+use baton_base::id::{GateName, GroupName, NodeName};
 use baton_protocol::node::Operation;
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::settings::SettingsCommand;
+use baton_rollout::fleet::suspension::SuspensionOrder;
 
 use super::{Body, Monitored, Node, Query, Reply, look, operate, parsed};
 use baton_api::output::{OutputPage, OutputQuery};

@@ -7,12 +7,12 @@ use axum::extract::{Path, State};
 use baton_api::problem::Problem;
 use baton_api::request::{Accepted, ByPerson};
 use baton_api::settings::LinesRequest;
+use baton_base::id::{ChunkHash, GroupName, NodeName};
 use baton_files::file::replace_private;
 use baton_host::keys;
-use baton_protocol::fleet::settings::newcomers::{Parity, ParityReport};
-use baton_protocol::id::{ChunkHash, GroupName, NodeName};
+use baton_mesh::trust::key::SecretKey;
 use baton_protocol::node::Operation;
-use baton_protocol::trust::key::SecretKey;
+use baton_rollout::fleet::settings::newcomers::{Parity, ParityReport};
 
 use super::{Body, Node, Reply, look, operate, parsed};
 

@@ -2,9 +2,9 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use baton_protocol::fleet::maintenance::MaintenanceKind;
-use baton_protocol::id::{KeyId, NodeName};
+use baton_base::id::{KeyId, NodeName};
 use baton_protocol::node::Operation;
+use baton_rollout::fleet::maintenance::MaintenanceKind;
 
 use super::{Body, Monitored, Node, Reply, look, operate, parsed};
 use crate::monitor::{data, overview};

@@ -15,8 +15,8 @@ pub(crate) mod transfers;
 
 use axum::Json;
 use axum::extract::{FromRequest, FromRequestParts, State};
+use baton_base::time::Instant;
 use baton_protocol::node::{Answer, Operation};
-use baton_protocol::time::Instant;
 
 use crate::driver::NodeHandle;
 use crate::monitor::Monitor;

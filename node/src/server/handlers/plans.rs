@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use baton_protocol::artifact::header::ReadHeader as _;
-use baton_protocol::baton_toml::task::TaskTitle;
-use baton_protocol::id::{GroupName, ServiceName};
+use baton_base::id::{GroupName, ServiceName};
+use baton_release::header::ReadHeader as _;
+use baton_spec::task::TaskTitle;
 
 use super::{Body, Node, Reply, look, parsed};
 use crate::driver::{NodeHandle, SeedError};

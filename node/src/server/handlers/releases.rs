@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use axum::Json;
 use axum::extract::State;
 use baton_api::wall_clock::VERSION_ATTEMPTS;
-use baton_protocol::artifact::header::ReadHeader as _;
 use baton_protocol::node::{Failure, Operation};
-use baton_protocol::released_text::VERSION_TAKEN;
+use baton_release::header::ReadHeader as _;
+use baton_rollout::released_text::VERSION_TAKEN;
 
 use super::{Body, Node, Reply};
 use crate::driver::{NodeHandle, Seed, SeedError};

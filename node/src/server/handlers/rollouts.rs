@@ -2,13 +2,13 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use baton_protocol::fleet::command::{Direction, Order};
-use baton_protocol::fleet::group::Group;
-use baton_protocol::fleet::repetition::Repetition;
-use baton_protocol::fleet::way_back::RollbackLimits;
-use baton_protocol::id::{GroupName, PermitId, RolloutId};
-use baton_protocol::level::Level;
+use baton_base::id::{GroupName, PermitId, RolloutId};
+use baton_base::level::Level;
 use baton_protocol::node::Operation;
+use baton_rollout::fleet::command::{Direction, Order};
+use baton_rollout::fleet::group::Group;
+use baton_rollout::fleet::repetition::Repetition;
+use baton_rollout::fleet::way_back::RollbackLimits;
 
 use super::{Body, Node, Query, Reply, look, operate, parsed};
 use crate::driver::NodeHandle;

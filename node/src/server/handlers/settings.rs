@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use baton_protocol::fleet::settings::definition::Layout;
-use baton_protocol::fleet::settings::edit::{self, Edit, Reach};
-use baton_protocol::fleet::settings::revision::Activation;
-use baton_protocol::fleet::settings::revision::Change;
-use baton_protocol::id::{GroupName, NodeName};
+use baton_base::id::{GroupName, NodeName};
+use baton_mesh::trust::key::SecretKey;
 use baton_protocol::node::Operation;
-use baton_protocol::trust::key::SecretKey;
+use baton_rollout::fleet::settings::definition::Layout;
+use baton_rollout::fleet::settings::edit::{self, Edit, Reach};
+use baton_rollout::fleet::settings::revision::Activation;
+use baton_rollout::fleet::settings::revision::Change;
 
 use super::{Body, Node, Reply, look, operate, parsed};
 use crate::driver::NodeHandle;
@@ -151,7 +151,7 @@ async fn order_change(
     let key = SecretKey::from_seed(keys::random().map_err(Problem::busy)?);
     let sealed = look(node, move |this, _| {
         let group = this.fleet().groups().get(&edit.group).ok_or_else(|| no_group(&edit.group))?;
-        let refused = |it: baton_protocol::fleet::event::Refusal| Problem::refused(it.to_string());
+        let refused = |it: baton_rollout::fleet::event::Refusal| Problem::refused(it.to_string());
         // Otherwise a key without the right could try out values.
         this.check_may_change(&edit.group).map_err(refused)?;
         let waits = this.fleet().keeps_settings_for_retry(group);

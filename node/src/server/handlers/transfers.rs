@@ -2,9 +2,9 @@
 
 use axum::Json;
 use axum::extract::State;
-use baton_protocol::artifact::header::Header;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
 use baton_protocol::node::{self, Input};
+use baton_release::header::Header;
 
 use super::{Body, Node, Reply, look};
 use baton_api::problem::Problem;

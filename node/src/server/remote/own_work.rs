@@ -2,8 +2,9 @@
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
-use baton_protocol::id::GroupName;
-use baton_protocol::trust::credential::Permission;
+use baton_base::id::GroupName;
+use baton_mesh::trust::credential::Permission;
+use baton_rollout::fleet::ownership::check_permission;
 
 use super::routes::{Caller, From, authorize, check_group, draft_number};
 use crate::driver::NodeHandle;
@@ -24,9 +25,7 @@ async fn permitted(
     group: &str,
 ) -> Result<GroupName, Problem> {
     let group = parsed(group)?;
-    authorize(node, caller)
-        .await?
-        .check_permission(permission, &group)
+    check_permission(&authorize(node, caller).await?, permission, &group)
         .map_err(Problem::refused)?;
     Ok(group)
 }

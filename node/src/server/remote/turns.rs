@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use baton_protocol::id::KeyId;
+use baton_base::id::KeyId;
 
 use baton_api::problem::Problem;
 

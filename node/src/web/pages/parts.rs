@@ -1,8 +1,8 @@
 //! Small pieces that several pages use.
 
-use baton_protocol::artifact::origin::short_commit;
-use baton_protocol::limits::REASON_BYTES_MAX;
-use baton_protocol::text::shorten;
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::text::shorten;
+use baton_release::origin::short_commit;
 use jiff::Timestamp;
 use maud::{Markup, html};
 

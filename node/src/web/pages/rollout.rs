@@ -1,7 +1,7 @@
 //! Rollout under way, with the orders that fit, and releases that spread.
 
-use baton_protocol::fleet::command::Order;
-use baton_protocol::fleet::findings::GuardResult;
+use baton_rollout::fleet::command::Order;
+use baton_rollout::fleet::findings::GuardResult;
 use maud::{Markup, html};
 
 use super::parts::{approval_badge, badge, time, with_commands};

@@ -1,6 +1,6 @@
 //! Numbers by which a person judges each version of a group.
 
-use baton_protocol::agent::requests::RequestCount;
+use baton_rollout::agent::requests::RequestCount;
 use maud::{Markup, html};
 
 use super::chart::{TimeAxis, chart, legend};

@@ -5,34 +5,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{TODAY, config};
-use crate::agent::controller::ServiceAction;
-use crate::agent::releases::{Contents, StoreCommand, StoreEvent};
-use crate::agent::service::ServiceEvent;
-use crate::artifact::header::SignHeader as _;
-use crate::artifact::header::{ChunkRef, Header, SignedHeader};
-use crate::codec;
-use crate::consensus::{CommittedEntry, VoterSet};
-use crate::disk::{Key, Value};
-use crate::fleet::Fleet;
-use crate::fleet::command::{Command, Direction, NewRollout};
-use crate::fleet::group::Ports;
-use crate::fleet::signed_command::{Author, LogCommand, OutsideOrder, SignedCommand};
-use crate::gossip::{GossipMessage, Head};
-use crate::id::{
-    GroupName, LogIndex, MeshId, NodeId, ReleaseId, RequestId, Round, Sequence, Term, VoterId,
-};
-use crate::machine::Machine as _;
-use crate::membership::{ConnectionCommand, ConnectionEvent};
 use crate::node::event::{Answer, Failure, Input, Operation, Output};
 use crate::node::{Node, NodeConfig, SignedBatch};
 use crate::replica::LogMessage;
-use crate::swarm::{Bitmap, ObjectId, Part, SwarmMessage, TransferCommand, TransferEvent};
-use crate::time::{Instant, UnixTime};
-use crate::trust::certificate::{Certificate, MemberRole, ServerRights};
-use crate::trust::credential::{Rights, Scope, Signer};
-use crate::trust::key::SecretKey;
-use crate::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
 use crate::wire::Message;
+use baton_base::codec;
+use baton_base::disk::{Key, Value};
+use baton_base::id::{
+    GroupName, LogIndex, MeshId, NodeId, ReleaseId, RequestId, Round, Sequence, Term, VoterId,
+};
+use baton_base::machine::Machine as _;
+use baton_base::time::{Instant, UnixTime};
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::consensus::{CommittedEntry, VoterSet};
+use baton_mesh::gossip::{GossipMessage, Head};
+use baton_mesh::membership::{ConnectionCommand, ConnectionEvent};
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::swarm::{Bitmap, ObjectId, Part, SwarmMessage, TransferCommand, TransferEvent};
+use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::credential::{Rights, Scope, Signer};
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
+use baton_release::header::Header;
+use baton_release::header::SignHeader as _;
+use baton_rollout::agent::controller::ServiceAction;
+use baton_rollout::agent::releases::{Contents, StoreCommand, StoreEvent};
+use baton_rollout::agent::service::ServiceEvent;
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::command::{Command, Direction, NewRollout};
+use baton_rollout::fleet::group::Ports;
+use baton_rollout::fleet::signed_command::{Author, LogCommand, OutsideOrder, SignedCommand};
 
 /// Test keys, named by the byte that fills their seeds.
 pub(super) const ROOT: u8 = 1;
@@ -288,7 +290,12 @@ impl Mesh {
         self.tell(at, Input::Store(event));
     }
 
-    fn serve(&mut self, at: usize, group: crate::slot::InstanceName, action: &ServiceAction) {
+    fn serve(
+        &mut self,
+        at: usize,
+        group: baton_rollout::slot::InstanceName,
+        action: &ServiceAction,
+    ) {
         if self.hosts[at].services.insert(group.name.clone()) {
             let found = ServiceEvent::Found { running: None };
             self.tell(at, Input::Service(group.clone(), found));

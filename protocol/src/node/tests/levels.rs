@@ -5,20 +5,20 @@ use super::attacks::{
     ATTACKER, FOUNDER, Host, MEMBER, Mesh, ROOT, TOMORROW, certificate, config_of, key, node,
     operator, release,
 };
-use crate::artifact::header::ReadHeader as _;
-use crate::codec;
-use crate::consensus::CommittedEntry;
-use crate::fleet::maintenance::MaintenanceKind;
-use crate::id::LogIndex;
-use crate::level::Level;
-use crate::machine::Machine as _;
 use crate::node::event::{Input, Operation};
 use crate::node::{Node, NodeConfig, RISES_AFTER};
-use crate::released_text::UPGRADE;
 use crate::replica::{self, Replica};
-use crate::time::{Instant, UnixTime};
-use crate::trust::certificate::MemberRole;
-use crate::trust::token::founder;
+use baton_base::codec;
+use baton_base::id::LogIndex;
+use baton_base::level::Level;
+use baton_base::machine::Machine as _;
+use baton_base::time::{Instant, UnixTime};
+use baton_mesh::consensus::CommittedEntry;
+use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::token::founder;
+use baton_release::header::ReadHeader as _;
+use baton_rollout::fleet::maintenance::MaintenanceKind;
+use baton_rollout::released_text::UPGRADE;
 
 const ALL: [u8; 3] = [FOUNDER, MEMBER, ATTACKER];
 

@@ -4,19 +4,19 @@ use super::TODAY;
 use super::attacks::{
     ATTACKER, FOUNDER, Host, MEMBER, Mesh, ROOT, TOMORROW, certificate, joins, key, node, operator,
 };
-use crate::consensus::CommittedEntry;
-use crate::disk::Key;
-use crate::fleet::command::Command;
-use crate::fleet::policy::PolicyChange;
-use crate::fleet::signed_command::{Author, SignedCommand};
-use crate::id::{LogIndex, MeshId, NodeId, RequestId};
-use crate::membership::ConnectionEvent;
 use crate::node::SignedBatch;
 use crate::node::event::{Answer, Failure, Input, Operation};
 use crate::node::{Node, NodeConfig};
-use crate::trust::certificate::MemberRole;
-use crate::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
 use crate::wire::Message;
+use baton_base::disk::Key;
+use baton_base::id::{LogIndex, MeshId, NodeId, RequestId};
+use baton_mesh::consensus::CommittedEntry;
+use baton_mesh::membership::ConnectionEvent;
+use baton_mesh::trust::certificate::MemberRole;
+use baton_mesh::trust::takeover::{ENTRIES_SKIPPED, SignedTakeover, Takeover};
+use baton_rollout::fleet::command::Command;
+use baton_rollout::fleet::policy::PolicyChange;
+use baton_rollout::fleet::signed_command::{Author, SignedCommand};
 
 /// Member beside the three voters.
 const FOURTH: u8 = 14;

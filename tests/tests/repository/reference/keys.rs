@@ -1,7 +1,7 @@
 //! Pages and JSON schemas of the two configuration files. The keys come from their examples, and the types from their parsers.
 
 use baton_host::config::{Config, ConfigError};
-use baton_protocol::baton_toml::service;
+use baton_spec::service;
 use serde_json::{Value, json};
 
 use super::{compare, compare_page, table};
@@ -178,6 +178,6 @@ fn the_page_and_the_schema_of_baton_toml_are_current() {
 fn the_schema_of_a_groups_file_is_current() {
     let schema = schemars::generate::SchemaSettings::draft07()
         .into_generator()
-        .into_root_schema_for::<baton_protocol::fleet::document::Document>();
+        .into_root_schema_for::<baton_rollout::fleet::document::Document>();
     compare("group-toml.schema.json", &format!("{:#}\n", schema.to_value()));
 }

@@ -4,24 +4,24 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
+use baton_base::codec;
+use baton_base::disk::Key;
+use baton_base::id::NodeId;
+use baton_base::level::Level;
+use baton_base::limits::LOG_TAIL_ENTRIES;
+use baton_base::machine::Machine as _;
+use baton_base::time::Instant;
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_host::store::{ReleaseFile, Store};
+use baton_mesh::consensus::{CommittedEntry, Input, LogEntry, Output, Voter, VoterConfig};
+use baton_mesh::trust;
+use baton_mesh::trust::credential::{Permission, Signer};
+use baton_mesh::trust::token::{JoinToken, TokenError};
 use baton_node::disk::{STATE_FILE, read_copy as read_state};
-use baton_protocol::codec;
-use baton_protocol::consensus::{CommittedEntry, Input, LogEntry, Output, Voter, VoterConfig};
-use baton_protocol::disk::Key;
-use baton_protocol::fleet::Fleet;
-use baton_protocol::fleet::document::Document;
-use baton_protocol::fleet::rollout::RolloutPhase;
-use baton_protocol::id::NodeId;
-use baton_protocol::level::Level;
-use baton_protocol::limits::LOG_TAIL_ENTRIES;
-use baton_protocol::machine::Machine as _;
 use baton_protocol::node::Node;
-use baton_protocol::time::Instant;
-use baton_protocol::trust;
-use baton_protocol::trust::credential::{Permission, Signer};
-use baton_protocol::trust::token::{JoinToken, TokenError};
+use baton_rollout::fleet::Fleet;
+use baton_rollout::fleet::document::Document;
+use baton_rollout::fleet::rollout::RolloutPhase;
 use baton_tests::programs::{Ended, baton, run};
 use baton_tests::released::{FIFTH, FIRST, FOURTH, Frozen, SECOND, SIXTH, THIRD};
 
@@ -116,7 +116,7 @@ fn assert_whole(frozen: &Frozen, fleet: &Fleet) {
     let (store, mesh) = (Store::open(&dir).unwrap(), mesh_file(&dir).mesh);
     for (id, release) in fleet.releases() {
         assert_eq!(store.header(*id).unwrap(), release.signed);
-        trust::release::verify(&release.signed, mesh, fleet.credentials()).unwrap();
+        baton_release::trust::release::verify(&release.signed, mesh, fleet.credentials()).unwrap();
         assert_eq!(store.check(*id).unwrap(), Vec::<std::path::PathBuf>::new());
         let is_site = store.manifest(*id).unwrap().service().unwrap().is_files;
         assert!(
@@ -166,8 +166,11 @@ fn groups_of_the_fifth_format_have_their_kind_domain_runtime_and_key() {
     let [of_wiki, of_chat] = [wiki, chat].map(|group| &fleet.releases()[&group.stable.unwrap()]);
     assert_eq!(of_chat.header.build.as_ref().unwrap().runtimes["node"], "22.0.0");
     let key: Signer = text(&frozen.path("pipeline.key")).parse().unwrap();
-    let trusted =
-        trust::release::verify(&of_wiki.signed, fleet.mesh().unwrap().0, fleet.credentials());
+    let trusted = baton_release::trust::release::verify(
+        &of_wiki.signed,
+        fleet.mesh().unwrap().0,
+        fleet.credentials(),
+    );
     assert_eq!(trusted.unwrap().publisher, *key.credential());
 }
 
@@ -187,7 +190,7 @@ fn groups_of_the_sixth_format_have_their_document_snippets_worker_and_key_that_b
     let (release, mesh) = (&fleet.releases()[&id], fleet.mesh().unwrap().0);
     assert_eq!(release.header.build.as_ref().unwrap().group, name);
     let key: Signer = text(&frozen.path("builder.key")).parse().unwrap();
-    let trusted = trust::release::verify(&release.signed, mesh, fleet.credentials());
+    let trusted = baton_release::trust::release::verify(&release.signed, mesh, fleet.credentials());
     let publisher = trusted.unwrap().publisher;
     assert_eq!(publisher.key, key.credential().key);
     assert!(publisher.rights.permissions.contains(&Permission::Build));
@@ -208,7 +211,8 @@ fn opens_whole(frozen: &Frozen) {
     assert_eq!(text(&frozen.path("token")).parse::<JoinToken>().unwrap().mesh, mesh);
     let key: Signer = text(&frozen.path("ci.key")).parse().unwrap();
     let file = ReleaseFile::open(&frozen.path("shop-v4.release")).unwrap();
-    let trusted = trust::release::verify(&file.signed, mesh, fleet.credentials()).unwrap();
+    let trusted =
+        baton_release::trust::release::verify(&file.signed, mesh, fleet.credentials()).unwrap();
     assert_eq!(trusted.publisher, *key.credential());
     Store::open(&frozen.data_dir("lb1")).unwrap().import(file, &[], true).unwrap();
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 
 use baton_host::config::Config;
-use baton_protocol::baton_toml::service;
+use baton_spec::service;
 use baton_tests::programs::{baton, run};
 use baton_tests::released::{DIRECTORY, FIFTH, FIRST, FOURTH, SECOND, SIXTH, THIRD};
 use serde_json::Value;

@@ -1,11 +1,11 @@
 //! Readers of single values, and of the two files in TOML.
 
+use baton_base::id::Version;
 use baton_host::config::{Config, LogFormat};
-use baton_protocol::baton_toml::service;
-use baton_protocol::fleet::freeze::FreezeWindow;
-use baton_protocol::fleet::policy::Cap;
-use baton_protocol::id::Version;
-use baton_protocol::swarm::Rate;
+use baton_mesh::swarm::Rate;
+use baton_rollout::fleet::freeze::FreezeWindow;
+use baton_rollout::fleet::policy::Cap;
+use baton_spec::service;
 use proptest::prelude::*;
 use proptest::sample::select;
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
 
 use baton_api::exit::Failed;
-use baton_protocol::trust::certificate::MemberRole;
+use baton_mesh::trust::certificate::MemberRole;
 use globset::Glob;
 use serde::Deserialize;
 use serde_json::{Map, Value};

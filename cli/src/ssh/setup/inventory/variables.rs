@@ -1,7 +1,7 @@
 //! Variables of an inventory's host: the login, and those that the Ansible role of baton has.
 
 use baton_api::exit::Failed;
-use baton_protocol::trust::certificate::MemberRole;
+use baton_mesh::trust::certificate::MemberRole;
 use serde_json::{Map, Value};
 
 use crate::ssh::login::Login;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use baton_protocol::id::GroupName;
+use baton_base::id::GroupName;
 use tokio::time::{sleep, timeout};
 
 use super::inspection::{Present, inspect, names};

@@ -3,9 +3,9 @@ mod sequences;
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 
-use baton_protocol::artifact::chunker::Params;
-use baton_protocol::artifact::header::ChunkRef;
-use baton_protocol::artifact::manifest::{EntryKind, Manifest, ManifestEntry};
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::chunker::Params;
+use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use tempfile::TempDir;
 
 use super::switch::VIEWS_KEPT;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use baton_protocol::baton_toml::service::Run;
-use baton_protocol::id::ReleaseId;
+use baton_base::id::ReleaseId;
+use baton_spec::service::Run;
 
 use super::UnitSupervisor;
 use crate::container::Container;

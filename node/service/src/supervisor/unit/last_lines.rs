@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use baton_protocol::limits::REASON_BYTES_MAX;
-use baton_protocol::text;
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::text;
 
 use super::UnitSupervisor;
 use crate::logs;

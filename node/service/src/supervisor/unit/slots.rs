@@ -2,7 +2,7 @@
 
 use std::io;
 
-use baton_protocol::slot::Slot;
+use baton_rollout::slot::Slot;
 
 use super::UnitSupervisor;
 use crate::attempts::Attempts;

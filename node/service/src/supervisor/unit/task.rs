@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use baton_protocol::baton_toml::service::Run;
-use baton_protocol::fleet::task::TaskOutcome;
+use baton_rollout::fleet::task::TaskOutcome;
+use baton_spec::service::Run;
 use tokio::time::{Instant, sleep};
 
 use super::{LOOK_EVERY, UnitSupervisor};

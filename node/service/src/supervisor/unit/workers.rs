@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use baton_protocol::agent::service::WorkerState;
-use baton_protocol::fleet::once::Seat;
-use baton_protocol::id::RevisionId;
+use baton_base::id::RevisionId;
+use baton_rollout::agent::service::WorkerState;
+use baton_rollout::fleet::once::Seat;
 
 use super::UnitSupervisor;
 use super::generated::{Process, failed_at};

@@ -9,7 +9,7 @@ mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_protocol::text::shorten;
+use baton_base::text::shorten;
 use regex_lite::Regex;
 use serde_json::Value;
 

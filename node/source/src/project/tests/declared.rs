@@ -73,11 +73,9 @@ fn compose_gives_port_probe_data_workers_and_migration_and_the_rest_is_named() {
         &["service db (postgres:17)", "cap_add", "/etc/a.conf", "EXPOSE 3000"],
     );
     assert_eq!(Vec::from_iter(&proposal.variables), ["KEY", "TOKEN"]);
-    let spec = baton_protocol::baton_toml::service::fill(
-        &file.spec.unwrap(),
-        &[("port".into(), "1".into())].into(),
-    )
-    .unwrap();
+    let spec =
+        baton_spec::service::fill(&file.spec.unwrap(), &[("port".into(), "1".into())].into())
+            .unwrap();
     assert_eq!(spec.tasks[0].command, ["node", "migrate.js"]);
     assert_eq!(
         spec.workers[&"mail-queue".parse().unwrap()].command,
@@ -261,11 +259,9 @@ fn a_worker_of_compose_keeps_its_volumes_and_variables_and_a_command_its_port() 
     let compose = "services:\n  web: { build: ., command: 'node server.js --port ${PORT}', environment: [ROLE=web] }\n  \
         worker: { build: ., command: [node, jobs.js, '${QUEUE}'], volumes: ['spool:/spool'], environment: [ROLE=jobs, MAIL_PASSWORD=x], mem_limit: 1g }";
     let (proposal, file) = proposed(&[("Dockerfile", DOCKERFILE), ("compose.yml", compose)]);
-    let spec = baton_protocol::baton_toml::service::fill(
-        &file.spec.unwrap(),
-        &[("port".into(), "1".into())].into(),
-    )
-    .unwrap();
+    let spec =
+        baton_spec::service::fill(&file.spec.unwrap(), &[("port".into(), "1".into())].into())
+            .unwrap();
     assert_eq!(spec.run.command, ["sh", "-c", "node server.js --port ${PORT}"]);
     let worker = spec.workers.values().next().unwrap();
     assert_eq!(worker.command[2], r#"exec "node" "jobs.js" "${QUEUE}""#);

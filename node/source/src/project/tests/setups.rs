@@ -9,7 +9,7 @@ const NODE: [(&str, &str); 2] =
 
 /// Returns a mesh of `web1`, `web2` and the witness `lb1`, with groups that have a name, a service and a port.
 fn mesh(groups: &[(&str, &str, u16)]) -> setup::Mesh {
-    let rights = baton_protocol::trust::certificate::ServerRights::all();
+    let rights = baton_mesh::trust::certificate::ServerRights::all();
     let nodes = [("web1", "member"), ("lb1", "witness"), ("web2", "member")].map(|(name, role)| {
         json!({"name": name, "id": name, "role": role, "addresses": [], "rights": rights, "votes": true, "connected": true})
     });

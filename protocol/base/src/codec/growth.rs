@@ -1,0 +1,194 @@
+//! Marks for the parts of a value that only a higher level has. They are used with serde's attribute `with`.
+//!
+//! bincode has no field tags, and serde hands no context down to a field. So the codec keeps the level of the frame that it is
+//! working on in a variable of its thread, for the length of one call.
+
+use core::cell::Cell;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+
+use crate::level::Level;
+use crate::mutant::{self, Mutant};
+
+std::thread_local! {
+    /// Level of the frame that is being read or written. Other formats, such as JSON, have all fields.
+    static FRAME: Cell<Level> = const { Cell::new(Level::HIGHEST) };
+    /// Highest level of the marks that the frame being read has shown.
+    static MARKED: Cell<Level> = const { Cell::new(Level::LOWEST) };
+    /// Highest level that is read.
+    static READABLE: Cell<Level> = const { Cell::new(Level::HIGHEST) };
+}
+
+/// Gives a variable its earlier value back, also after a panic.
+struct Restore(&'static std::thread::LocalKey<Cell<Level>>, Level);
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        self.0.set(self.1);
+    }
+}
+
+/// Runs `work` as a daemon of `level` would: frames of a higher level cannot be decoded meanwhile.
+pub fn as_of<T>(level: Level, work: impl FnOnce() -> T) -> T {
+    let _restore = Restore(&READABLE, READABLE.replace(level.min(READABLE.get())));
+    work()
+}
+
+/// Returns the highest level that can be decoded at the moment.
+pub fn readable() -> Level {
+    READABLE.get()
+}
+
+/// Reads or writes a frame of `level`. Also returns the level that the value has asked for, which is higher if writing has failed.
+pub(super) fn in_frame<T>(level: Level, work: impl FnOnce() -> T) -> (T, Level) {
+    let _restore = Restore(&FRAME, FRAME.replace(level));
+    (work(), FRAME.get())
+}
+
+/// Reads a frame of `level`. Also returns the highest level that any of its parts belongs to.
+pub(super) fn read_frame<T>(level: Level, read: impl FnOnce() -> T) -> (T, Level) {
+    let _restore = Restore(&MARKED, MARKED.replace(Level::LOWEST));
+    (in_frame(level, read).0, MARKED.get())
+}
+
+fn note_mark(level: Level) {
+    MARKED.set(MARKED.get().max(level));
+}
+
+/// Fails if the frame that is being written is below `level`. The codec then begins again at that level.
+fn require<E: ser::Error>(level: Level) -> Result<(), E> {
+    if FRAME.get() >= level {
+        return Ok(());
+    }
+    FRAME.set(level);
+    Err(E::custom("the value needs a higher level"))
+}
+
+/// Field that frames have from `LEVEL` on. In lower ones it has its default, and takes no bytes.
+pub struct Field<const LEVEL: u8>;
+
+impl<const LEVEL: u8> Field<LEVEL> {
+    /// Writes the field, or nothing.
+    ///
+    /// # Errors
+    /// The frame is of a lower level, and the field differs from its default.
+    pub fn serialize<T, S>(value: &T, to: S) -> Result<S::Ok, S::Error>
+    where
+        T: Serialize + Default + PartialEq,
+        S: Serializer,
+    {
+        if FRAME.get() < Level(LEVEL) && *value == T::default() {
+            return to.serialize_unit();
+        }
+        Variant::<LEVEL>::serialize(value, to)
+    }
+
+    /// Reads the field, or returns its default.
+    ///
+    /// # Errors
+    /// The bytes are no such value.
+    pub fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+    where
+        T: Deserialize<'de> + Default,
+        D: Deserializer<'de>,
+    {
+        if FRAME.get() < Level(LEVEL) {
+            Ok(T::default())
+        } else {
+            Variant::<LEVEL>::deserialize(from)
+        }
+    }
+}
+
+/// Content of an enum's variant that only frames from `LEVEL` on can have.
+pub struct Variant<const LEVEL: u8>;
+
+impl<const LEVEL: u8> Variant<LEVEL> {
+    /// Writes the content.
+    ///
+    /// # Errors
+    /// The frame is of a lower level.
+    pub fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+        require(Level(LEVEL))?;
+        value.serialize(to)
+    }
+
+    /// Reads the content.
+    ///
+    /// # Errors
+    /// The frame is of a lower level, whose daemons cannot read it either.
+    pub fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+    where
+        T: Deserialize<'de>,
+        D: Deserializer<'de>,
+    {
+        if FRAME.get() < Level(LEVEL) {
+            return Err(de::Error::custom("a variant of a higher level"));
+        }
+        note_mark(Level(LEVEL));
+        T::deserialize(from)
+    }
+}
+
+/// Level of a mesh, which frames have from the third level on. A frame that names a level has that level, so that no daemon below
+/// it can apply the rise, or start from a snapshot after it.
+pub mod mesh_level {
+    use super::{Deserializer, Field, Level, Serializer, note_mark, require};
+
+    /// Writes the level.
+    pub fn serialize<S: Serializer>(level: &Level, to: S) -> Result<S::Ok, S::Error> {
+        if *level <= Level::HIGHEST {
+            require(*level)?;
+        }
+        Field::<3>::serialize(level, to)
+    }
+
+    /// Reads the level.
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Level, D::Error> {
+        Field::<3>::deserialize(from).inspect(|level| note_mark(*level))
+    }
+}
+
+/// Bytes that are a frame themselves, such as a command in a message. The outer frame gets at least their level.
+pub struct InnerFrame;
+
+impl InnerFrame {
+    /// Writes the bytes.
+    ///
+    /// # Errors
+    /// The outer frame is of a lower level.
+    pub fn serialize<S: Serializer>(frame: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        let level = Level::of_frame(frame);
+        if level <= Level::HIGHEST {
+            require(level)?;
+        }
+        to.serialize_bytes(frame)
+    }
+
+    /// Reads the bytes.
+    ///
+    /// # Errors
+    /// The frame is cut short.
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+        let frame: Vec<u8> = serde_bytes::deserialize(from)?;
+        note_mark(Level::of_frame(&frame));
+        Ok(frame)
+    }
+}
+
+/// [`InnerFrame`] of a log entry. A daemon of the lowest level would skip an entry that it cannot read; this way it can neither
+/// receive one, nor start from a disk with one.
+pub mod entry_frame {
+    use super::{Deserializer, InnerFrame, Mutant, Serializer, mutant};
+
+    pub fn serialize<S: Serializer>(frame: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        if mutant::active(Mutant::UnknownEntrySkipped) {
+            return to.serialize_bytes(frame);
+        }
+        InnerFrame::serialize(frame, to)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+        InnerFrame::deserialize(from)
+    }
+}

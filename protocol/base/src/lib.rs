@@ -1,0 +1,18 @@
+//! Vocabulary of all crates in `protocol/`: ids, time, the byte format with its levels, and limits.
+//!
+//! Start with [`machine::Machine`], the interface of each state machine, and then [`codec`]. Nothing here does I/O or reads a clock.
+
+pub mod assertion;
+pub mod backoff;
+pub mod codec;
+pub mod disk;
+pub mod failpoint;
+pub mod id;
+pub mod level;
+pub mod limits;
+pub mod machine;
+pub mod mutant;
+pub mod path;
+pub mod rng;
+pub mod text;
+pub mod time;

@@ -1,0 +1,113 @@
+//! Constants of the consensus, and the settings that its owner may choose.
+
+use core::time::Duration;
+
+use super::raft_types::RaftConfig;
+use baton_base::id::VoterId;
+use baton_base::limits::LOG_TAIL_ENTRIES;
+
+/// Duration of one tick of the raft-rs clock.
+pub const TICK: Duration = Duration::from_millis(100);
+
+/// Ticks without a message from the leader after which a voter may start an election. The timeout is drawn from this to
+/// twice this, 1 s to 2 s. A leader that hears no quorum for this long steps down.
+pub const ELECTION_TICKS: usize = 10;
+
+/// Ticks between two heartbeats of a leader. Five fit into the shortest election timeout, so that a few late ones cause
+/// no election.
+pub const HEARTBEAT_TICKS: usize = 2;
+
+/// Ticks made up for after a late wake-up. More would only start one election after another before the waiting messages
+/// are read.
+pub const TICKS_PER_WAKE_MAX: u64 = ELECTION_TICKS as u64;
+
+/// Silence after which a voter counts as not recently active.
+pub const ACTIVE_WITHIN: Duration = Duration::from_secs(2);
+
+/// Ticks that a follower has to fetch a snapshot before the leader offers one again. Without this limit, a lost offer
+/// would leave the follower stuck forever.
+pub const SNAPSHOT_PATIENCE_TICKS: u32 = 300;
+
+/// Bytes of commands in one append message. A single larger command is still sent.
+pub const APPEND_BYTES: u64 = 256 * 1024;
+
+/// Entries in one append message. More cannot fit into [`APPEND_BYTES`], because raft-rs counts at least four bytes for
+/// each.
+pub const APPEND_ENTRIES_MAX: usize = 64 * 1024;
+
+/// Append messages sent to one voter before it answers.
+pub const APPENDS_IN_FLIGHT: usize = 64;
+
+/// Bytes of proposals that wait on a leader to be committed.
+pub const UNCOMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// Proposals whose outcome is still open.
+pub const PROPOSALS_MAX: usize = 1_024;
+
+/// How far the term of a message may exceed the receiver's own term. Elections raise the term by a few at a time. One
+/// message with the highest term would prevent every later election.
+pub const TERM_STEP_MAX: u64 = 1 << 32;
+
+/// Bytes of the largest snapshot that a voter fetches.
+pub const SNAPSHOT_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// Messages and batches that may wait for the disk before a voter ignores new messages. Otherwise a disk that hangs
+/// would fill the memory with answers.
+pub const HELD_MAX: usize = 4_096;
+
+/// Voters and learners in one membership.
+pub const MEMBERS_MAX: usize = 64;
+
+/// Voters remembered, past members included. A voter that was away then recognizes its successors, and a removed one
+/// still gets an answer.
+pub const BOOK_MAX: usize = 256;
+
+/// A leader takes no more proposals if its log is this many times longer than `snapshot_every`.
+pub const TAIL_FACTOR: u64 = 4;
+
+/// Settings that the owner of a voter chooses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VoterConfig {
+    /// Seed of the election timeouts. Two voters may share it, because their ids are mixed in.
+    pub seed: u64,
+    /// Entries between two snapshots.
+    pub snapshot_every: u64,
+    /// Entries kept before a snapshot, so that a voter that is slightly behind needs no snapshot.
+    pub keep_behind: u64,
+}
+
+impl VoterConfig {
+    /// Uses the default distances.
+    pub fn new(seed: u64) -> Self {
+        Self::with_tail(seed, LOG_TAIL_ENTRIES)
+    }
+
+    /// Takes a snapshot every `tail` entries, and keeps a quarter as many before it.
+    pub fn with_tail(seed: u64, tail: usize) -> Self {
+        let tail = tail as u64;
+        Self { seed, snapshot_every: tail, keep_behind: tail / 4 }
+    }
+
+    /// Returns the number of entries in memory at which a leader takes no more proposals.
+    pub(super) fn tail_max(&self) -> u64 {
+        self.snapshot_every.saturating_mul(TAIL_FACTOR).saturating_add(self.keep_behind)
+    }
+
+    /// Converts to the configuration of raft-rs. Pre-vote and the quorum check keep an isolated voter from disturbing
+    /// the others. Reads use no leases, because permits are log entries.
+    pub(super) fn to_raft(&self, id: VoterId, applied: u64) -> RaftConfig {
+        RaftConfig {
+            id: id.0,
+            applied,
+            election_tick: ELECTION_TICKS,
+            heartbeat_tick: HEARTBEAT_TICKS,
+            max_size_per_msg: APPEND_BYTES,
+            max_inflight_msgs: APPENDS_IN_FLIGHT,
+            max_uncommitted_size: UNCOMMITTED_BYTES_MAX,
+            max_committed_size_per_ready: UNCOMMITTED_BYTES_MAX,
+            check_quorum: true,
+            pre_vote: true,
+            ..RaftConfig::default()
+        }
+    }
+}

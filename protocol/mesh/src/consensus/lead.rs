@@ -1,0 +1,136 @@
+//! Tasks of the leader: proposals, membership changes, leadership transfer, replication progress.
+
+use std::collections::BTreeMap;
+
+use super::config::{ACTIVE_WITHIN, PROPOSALS_MAX, TAIL_FACTOR};
+use super::event::{Output, Rejection, ReplicationProgress, VoterRole};
+use super::raft_types::StateRole;
+use super::voter::Voter;
+use super::voter_set::{VoterChange, VoterChangeError};
+use baton_base::codec;
+use baton_base::id::{LogIndex, NodeId, VoterId};
+use baton_base::limits::{COMMAND_BYTES_MAX, LOG_TAIL_BYTES};
+
+impl Voter {
+    /// Returns the progress of each member; empty unless this voter leads. Leaders count as active.
+    pub fn progress(&self) -> BTreeMap<VoterId, ReplicationProgress> {
+        if !matches!(self.role, VoterRole::Leader { .. }) {
+            return BTreeMap::new();
+        }
+        let tracked = self.raft.raft.prs().iter();
+        let progress = tracked.map(|(id, progress)| {
+            let voter = VoterId(*id);
+            let matched = LogIndex(progress.matched);
+            (
+                voter,
+                ReplicationProgress {
+                    matched,
+                    recently_active: self.is_active(voter),
+                    leads: voter == self.id,
+                },
+            )
+        });
+        progress.collect()
+    }
+
+    /// Returns the index of the last entry of the log, committed or not.
+    pub fn last_index(&self) -> LogIndex {
+        LogIndex(self.raft.raft.raft_log.last_index())
+    }
+
+    fn is_active(&self, voter: VoterId) -> bool {
+        let heard = self.heard.get(&voter);
+        voter == self.id || heard.is_some_and(|at| self.now.since(*at) <= ACTIVE_WITHIN)
+    }
+
+    pub(super) fn propose(&mut self, handle: u64, command: Vec<u8>) {
+        if let Err(reason) = self.may_propose(&command) {
+            return self.reject(handle, reason);
+        }
+        if self.raft.propose(Vec::new(), command).is_err() {
+            return self.reject(handle, Rejection::Busy);
+        }
+        let index = self.last_index();
+        let term = self.raft.raft.term;
+        if let Some((_, lost)) = self.proposals.insert(index, (term, handle)) {
+            self.reject(lost, Rejection::Overwritten);
+        }
+    }
+
+    fn may_propose(&self, command: &[u8]) -> Result<(), Rejection> {
+        if !matches!(self.role, VoterRole::Leader { .. }) {
+            return Err(Rejection::NotLeader);
+        }
+        if command.is_empty() || command.len() > COMMAND_BYTES_MAX {
+            return Err(Rejection::Size);
+        }
+        let log = self.raft.store();
+        let large = log.bytes() >= TAIL_FACTOR as usize * LOG_TAIL_BYTES;
+        let long = large || log.len() >= self.config.tail_max();
+        if long || self.proposals.len() >= PROPOSALS_MAX {
+            return Err(Rejection::Busy);
+        }
+        Ok(())
+    }
+
+    pub(super) fn reject(&mut self, handle: u64, reason: Rejection) {
+        let leader = self.leader();
+        self.push(Output::Rejected { handle, reason, leader });
+    }
+
+    pub(super) fn add_learner(&mut self, voter: VoterId, node: NodeId) {
+        if self.addresses.node(voter).is_some_and(|known| known != node) {
+            return self.push(Output::Refused(VoterChangeError::IdTaken));
+        }
+        self.change(VoterChange::AddLearner { voter, node });
+    }
+
+    /// Proposes a membership change, or reports why it was refused.
+    pub(super) fn change(&mut self, change: VoterChange) {
+        if let Err(refusal) = self.try_change(&change) {
+            self.push(Output::Refused(refusal));
+        }
+    }
+
+    fn try_change(&mut self, change: &VoterChange) -> Result<(), VoterChangeError> {
+        if !matches!(self.role, VoterRole::Leader { .. }) {
+            return Err(VoterChangeError::NotLeader);
+        }
+        // raft-rs would accept a second change and then silently drop it.
+        if self.raft.raft.has_pending_conf() || self.members.is_joint() {
+            return Err(VoterChangeError::Pending);
+        }
+        change.check(&self.members)?;
+        if let VoterChange::Replace { remove, .. } = change
+            && remove.contains(&self.id)
+        {
+            self.hand_over(remove);
+            return Err(VoterChangeError::HandingOver);
+        }
+        let proposed = self.raft.propose_conf_change(codec::encode(change), change.to_raft());
+        proposed.map_err(|_| VoterChangeError::Pending)
+    }
+
+    /// Transfers leadership if this voter is about to leave in a joint step.
+    pub(super) fn hand_over_if_leaving(&mut self) {
+        let leaving = self.members.is_joint() && !self.members.voters.contains_key(&self.id);
+        if self.raft.raft.state == StateRole::Leader && leaving {
+            self.hand_over(&[]);
+        }
+    }
+
+    /// Transfers leadership to the most advanced of the remaining voters. Recently active ones come first.
+    fn hand_over(&mut self, except: &[VoterId]) {
+        if self.raft.raft.lead_transferee.is_some() {
+            return;
+        }
+        let matched =
+            |id: VoterId| self.raft.raft.prs().get(id.0).map_or(0, |progress| progress.matched);
+        let voters = self.members.voters.keys().copied();
+        let stays = voters.filter(|id| *id != self.id && !except.contains(id));
+        let farthest = stays.max_by_key(|id| (self.is_active(*id), matched(*id)));
+        if let Some(farthest) = farthest {
+            self.raft.transfer_leader(farthest.0);
+        }
+    }
+}

@@ -1,0 +1,312 @@
+//! Messages between voters, in a format of our own, and their conversion to and from raft-rs.
+//!
+//! Messages that a voter must never accept from another one (proposals, read requests, internal messages of raft-rs)
+//! have no representation here, so that no peer can send them.
+
+use serde::{Deserialize, Serialize};
+
+use super::config::{APPEND_ENTRIES_MAX, SNAPSHOT_BYTES_MAX};
+use super::entry::{LogEntry, UnreadableEntry};
+use super::raft_types::{CAMPAIGN_TRANSFER, MessageType, RaftMessage, RaftSnapshot};
+use super::voter_set::VoterSet;
+use baton_base::codec;
+use baton_base::id::{ChunkHash, LogIndex, Term, VoterId};
+use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
+
+/// Message from one voter to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VoterMessage {
+    /// Sending voter. Accepted only from the node on which that voter lives.
+    pub from: VoterId,
+    /// Receiving voter.
+    pub to: VoterId,
+    /// Session of the sender with this receiver. Grows with each connection and each restart.
+    pub session: u64,
+    /// Number in the session. Late messages are dropped.
+    pub number: u64,
+    pub(super) term: u64,
+    pub(super) body: MessageBody,
+}
+
+/// Index of a log entry and its term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Position {
+    pub index: u64,
+    pub term: u64,
+}
+
+/// Metadata of a snapshot. The bytes travel separately, like any other content.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotMeta {
+    /// Last entry in the snapshot.
+    pub index: LogIndex,
+    /// Term of that entry.
+    pub term: Term,
+    /// Membership at that entry.
+    pub members: VoterSet,
+    /// BLAKE3 hash of the snapshot's bytes.
+    pub hash: ChunkHash,
+    /// Length in bytes.
+    pub length: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum MessageBody {
+    Append {
+        previous: Position,
+        commit: u64,
+        entries: Vec<LogEntry>,
+    },
+    Appended {
+        index: u64,
+        commit: u64,
+    },
+    AppendRejected {
+        index: u64,
+        hint: Position,
+        commit: u64,
+    },
+    RequestVote {
+        trial: bool,
+        transfer: bool,
+        last: Position,
+        commit: Position,
+    },
+    Vote {
+        trial: bool,
+        granted: bool,
+        commit: Position,
+    },
+    Heartbeat {
+        commit: u64,
+    },
+    HeartbeatReply {
+        commit: u64,
+    },
+    Snapshot(SnapshotMeta),
+    /// The offered snapshot could not be fetched. Asks for another offer.
+    SnapshotLost,
+    TimeoutNow,
+}
+
+/// Promise in a message, which must be on the sender's disk before the message is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VoterPromise {
+    /// The sender has the log up to this index.
+    Holds(LogIndex),
+    /// The sender has voted for this voter in this term, and for no other.
+    Voted(VoterId),
+}
+
+impl VoterMessage {
+    /// Returns the sender's term.
+    pub fn term(&self) -> Term {
+        Term(self.term)
+    }
+
+    /// Returns the promise in this message, if any.
+    pub fn promise(&self) -> Option<VoterPromise> {
+        match &self.body {
+            MessageBody::Appended { index, .. } => Some(VoterPromise::Holds(LogIndex(*index))),
+            MessageBody::Vote { trial: false, granted: true, .. } => {
+                Some(VoterPromise::Voted(self.to))
+            }
+            MessageBody::RequestVote { trial: false, .. } => Some(VoterPromise::Voted(self.from)),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the message is within the size limits for peers.
+    pub(super) fn is_bounded(&self) -> bool {
+        match &self.body {
+            MessageBody::Append { entries, .. } => {
+                let bytes: usize = entries.iter().map(LogEntry::command_bytes).sum();
+                entries.len() <= APPEND_ENTRIES_MAX
+                    && bytes <= CONTROL_FRAME_BYTES_MAX
+                    && entries.iter().all(LogEntry::is_bounded)
+            }
+            MessageBody::Snapshot(meta) => meta.length <= SNAPSHOT_BYTES_MAX,
+            _ => true,
+        }
+    }
+
+    /// Returns whether the parts are consistent, so that arithmetic on them in raft-rs is safe.
+    pub(super) fn is_sound(&self) -> bool {
+        match &self.body {
+            MessageBody::Append { previous, entries, .. } => {
+                let follows = |(offset, entry): (u64, &LogEntry)| {
+                    Some(entry.index.0) == previous.index.checked_add(offset)
+                        && entry.term <= self.term
+                };
+                (1..).zip(entries).all(follows)
+            }
+            MessageBody::Snapshot(meta) => meta.index > LogIndex(0) && meta.members.is_sound(),
+            _ => true,
+        }
+    }
+
+    /// Converts to a message of raft-rs; `None` if it has no equivalent.
+    pub(super) fn to_raft(&self) -> Result<Option<RaftMessage>, UnreadableEntry> {
+        let (from, to, term) = (self.from.0, self.to.0, self.term);
+        let mut raft = RaftMessage { from, to, term, ..RaftMessage::default() };
+        let kind = match &self.body {
+            MessageBody::Append { previous, commit, entries } => {
+                raft.index = previous.index;
+                raft.log_term = previous.term;
+                raft.commit = *commit;
+                let entries: Result<Vec<_>, _> = entries.iter().map(LogEntry::to_raft).collect();
+                raft.set_entries(entries?.into());
+                MessageType::MsgAppend
+            }
+            MessageBody::Appended { index, commit } => {
+                raft.index = *index;
+                raft.commit = *commit;
+                MessageType::MsgAppendResponse
+            }
+            MessageBody::AppendRejected { index, hint, commit } => {
+                raft.index = *index;
+                raft.reject = true;
+                raft.reject_hint = hint.index;
+                raft.log_term = hint.term;
+                raft.commit = *commit;
+                MessageType::MsgAppendResponse
+            }
+            MessageBody::RequestVote { trial, transfer, last, commit } => {
+                raft.index = last.index;
+                raft.log_term = last.term;
+                raft.commit = commit.index;
+                raft.commit_term = commit.term;
+                if *transfer {
+                    raft.context = CAMPAIGN_TRANSFER.into();
+                }
+                if *trial { MessageType::MsgRequestPreVote } else { MessageType::MsgRequestVote }
+            }
+            MessageBody::Vote { trial: true, granted, commit } => {
+                vote(&mut raft, *granted, *commit);
+                MessageType::MsgRequestPreVoteResponse
+            }
+            MessageBody::Vote { trial: false, granted, commit } => {
+                vote(&mut raft, *granted, *commit);
+                MessageType::MsgRequestVoteResponse
+            }
+            MessageBody::Heartbeat { commit } => {
+                raft.commit = *commit;
+                MessageType::MsgHeartbeat
+            }
+            MessageBody::HeartbeatReply { commit } => {
+                raft.commit = *commit;
+                MessageType::MsgHeartbeatResponse
+            }
+            MessageBody::Snapshot(meta) => {
+                raft.set_snapshot(meta.to_raft());
+                MessageType::MsgSnapshot
+            }
+            MessageBody::TimeoutNow => MessageType::MsgTimeoutNow,
+            MessageBody::SnapshotLost => return Ok(None),
+        };
+        raft.set_msg_type(kind);
+        Ok(Some(raft))
+    }
+}
+
+impl MessageBody {
+    /// Converts a message of raft-rs; `None` for kinds that are never sent to another voter.
+    pub(super) fn from_raft(raft: &RaftMessage) -> Option<Self> {
+        let commit = Position { index: raft.commit, term: raft.commit_term };
+        let place = Position { index: raft.index, term: raft.log_term };
+        let kind = raft.get_msg_type();
+        Some(match kind {
+            MessageType::MsgAppend => Self::Append {
+                previous: place,
+                commit: raft.commit,
+                entries: raft
+                    .entries
+                    .iter()
+                    .map(LogEntry::from_raft)
+                    .collect::<Result<_, _>>()
+                    .ok()?,
+            },
+            MessageType::MsgAppendResponse if raft.reject => Self::AppendRejected {
+                index: raft.index,
+                hint: Position { index: raft.reject_hint, term: raft.log_term },
+                commit: raft.commit,
+            },
+            MessageType::MsgAppendResponse => {
+                Self::Appended { index: raft.index, commit: raft.commit }
+            }
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => Self::RequestVote {
+                trial: kind == MessageType::MsgRequestPreVote,
+                transfer: raft.context == CAMPAIGN_TRANSFER,
+                last: place,
+                commit,
+            },
+            MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
+                let trial = kind == MessageType::MsgRequestPreVoteResponse;
+                Self::Vote { trial, granted: !raft.reject, commit }
+            }
+            MessageType::MsgHeartbeat => Self::Heartbeat { commit: raft.commit },
+            MessageType::MsgHeartbeatResponse => Self::HeartbeatReply { commit: raft.commit },
+            MessageType::MsgSnapshot => {
+                Self::Snapshot(SnapshotMeta::from_raft(raft.get_snapshot())?)
+            }
+            MessageType::MsgTimeoutNow => Self::TimeoutNow,
+            _ => return None,
+        })
+    }
+}
+
+fn vote(raft: &mut RaftMessage, granted: bool, commit: Position) {
+    raft.reject = !granted;
+    raft.commit = commit.index;
+    raft.commit_term = commit.term;
+}
+
+impl SnapshotMeta {
+    /// Converts to a raft-rs snapshot, whose data is this metadata, not the snapshot's bytes.
+    pub(super) fn to_raft(&self) -> RaftSnapshot {
+        let mut raft = RaftSnapshot { data: codec::encode(self).into(), ..RaftSnapshot::default() };
+        let meta = raft.mut_metadata();
+        meta.index = self.index.0;
+        meta.term = self.term.0;
+        meta.set_conf_state(self.members.to_raft());
+        raft
+    }
+
+    pub(super) fn from_raft(raft: &RaftSnapshot) -> Option<Self> {
+        codec::decode(&raft.data).ok()
+    }
+
+    /// Returns whether `data` has this length and hash.
+    pub(super) fn fits(&self, data: &[u8]) -> bool {
+        data.len() as u64 == self.length && blake3::hash(data).as_bytes() == &self.hash.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_library_says_comes_back_to_it_unchanged() {
+        let place = Position { index: 7, term: 2 };
+        let bodies = [
+            MessageBody::Append { previous: place, commit: 6, entries: vec![] },
+            MessageBody::Appended { index: 7, commit: 6 },
+            MessageBody::AppendRejected { index: 9, hint: place, commit: 6 },
+            MessageBody::RequestVote { trial: true, transfer: false, last: place, commit: place },
+            MessageBody::RequestVote { trial: false, transfer: true, last: place, commit: place },
+            MessageBody::Vote { trial: true, granted: false, commit: place },
+            MessageBody::Vote { trial: false, granted: true, commit: place },
+            MessageBody::Heartbeat { commit: 6 },
+            MessageBody::HeartbeatReply { commit: 6 },
+            MessageBody::TimeoutNow,
+        ];
+        let (from, to) = (VoterId(1), VoterId(2));
+        for body in bodies {
+            let message = VoterMessage { from, to, session: 4, number: 5, term: 3, body };
+            let raft = message.to_raft().unwrap().unwrap();
+            assert_eq!((raft.from, raft.to, raft.term), (1, 2, 3));
+            assert_eq!(MessageBody::from_raft(&raft), Some(message.body));
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Message streams between pairs of voters, in order and without repeats.
+//!
+//! Old messages that arrive late can mislead raft-rs about what a follower has (raft-rs issue 557). So each message
+//! carries the sender's session and a number within it. The session grows with each connection and each restart of the
+//! sender. A message that is not newer than the last one is dropped; raft-rs treats it as lost.
+
+use std::collections::BTreeMap;
+
+use baton_base::id::{NodeId, VoterId};
+
+/// Streams from and to one voter.
+#[derive(Debug)]
+pub(super) struct MessageStreams {
+    current: u64,
+    sent: BTreeMap<NodeId, (u64, u64)>,
+    received: BTreeMap<VoterId, (u64, u64)>,
+}
+
+impl MessageStreams {
+    /// Creates the streams of a voter. `starts` counts its starts and is stored on disk.
+    pub(super) fn new(starts: u64) -> Self {
+        Self { current: starts << 32, sent: BTreeMap::new(), received: BTreeMap::new() }
+    }
+
+    /// Starts a new session for messages to `node`.
+    pub(super) fn connected(&mut self, node: NodeId) {
+        self.current += 1;
+        self.sent.remove(&node);
+    }
+
+    /// Returns the session and number of the next message to `node`.
+    pub(super) fn next(&mut self, node: NodeId) -> (u64, u64) {
+        let stream = self.sent.entry(node).or_insert((self.current, 0));
+        stream.1 += 1;
+        *stream
+    }
+
+    /// Returns whether a message of `from` is newer than all before it, and remembers it if so.
+    pub(super) fn accept(&mut self, from: VoterId, session: u64, number: u64) -> bool {
+        let last = self.received.entry(from).or_default();
+        let newer = (session, number) > *last;
+        if newer {
+            *last = (session, number);
+        }
+        newer
+    }
+
+    /// Forgets all voters for which `known` returns false.
+    pub(super) fn retain(&mut self, known: impl Fn(VoterId) -> bool) {
+        self.received.retain(|voter, _| known(*voter));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_comes_late_is_dropped_and_a_new_connection_outranks_the_old() {
+        let node = NodeId([1; 32]);
+        let mut sender = MessageStreams::new(1);
+        let first = sender.next(node);
+        let second = sender.next(node);
+        sender.connected(node);
+        let third = sender.next(node);
+        let reborn = MessageStreams::new(2).next(node);
+
+        let mut receiver = MessageStreams::new(1);
+        let mut accept = |(session, number)| receiver.accept(VoterId(1), session, number);
+        assert!(accept(second));
+        assert!(!accept(first) && !accept(second));
+        assert!(accept(third));
+        assert!(!accept(second));
+        assert!(accept(reborn));
+        assert!(!accept(third));
+    }
+}

@@ -1,0 +1,121 @@
+//! Outbox: holds back messages and completed raft-rs steps until the batch that they depend on is durable.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::config::HELD_MAX;
+use super::message::SnapshotMeta;
+use super::raft_types::{RaftEntry, RaftMessage};
+use baton_base::disk::{Batch, Token, Write};
+
+/// Step whose effects are not durable yet.
+#[derive(Debug, Default)]
+pub(super) struct PendingStep {
+    /// Number that raft-rs gave this step, if the step came from raft-rs.
+    pub ready: Option<u64>,
+    /// Term that becomes durable with this step.
+    pub term: u64,
+    /// Messages to send after that.
+    pub messages: Vec<RaftMessage>,
+    /// Committed entries to apply after that.
+    pub committed: Vec<RaftEntry>,
+    /// Snapshot to install after that.
+    pub install: Option<(SnapshotMeta, Arc<[u8]>)>,
+}
+
+/// Waiting steps, oldest first, each with the token of its batch.
+#[derive(Debug)]
+pub(super) struct Outbox {
+    waiting: VecDeque<(Token, PendingStep)>,
+    next_token: u64,
+    durable_term: u64,
+}
+
+impl Outbox {
+    pub(super) fn new(durable_term: u64) -> Self {
+        Self { waiting: VecDeque::new(), next_token: 1, durable_term }
+    }
+
+    /// Returns whether all writes so far are durable.
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Returns whether so much is waiting that the voter should ignore new messages.
+    pub(super) fn is_full(&self) -> bool {
+        let messages: usize = self.waiting.iter().map(|(_, step)| step.messages.len()).sum();
+        messages + self.waiting.len() >= HELD_MAX
+    }
+
+    /// Returns whether a snapshot is being written to disk.
+    pub(super) fn installs(&self) -> bool {
+        self.waiting.iter().any(|(_, step)| step.install.is_some())
+    }
+
+    /// Returns whether committed entries wait for the disk. Later ones must wait behind them.
+    pub(super) fn holds_commits(&self) -> bool {
+        self.waiting.iter().any(|(_, step)| !step.committed.is_empty())
+    }
+
+    /// Returns the highest term whose vote survives a crash. A leader sends nothing before its term is durable. A sole
+    /// voter wins without asking anyone: after a crash it could win the same term again, or vote for another voter in
+    /// it.
+    pub(super) fn durable_term(&self) -> u64 {
+        self.durable_term
+    }
+
+    /// Adds a step that waits for `writes`, and returns them as a batch.
+    pub(super) fn push(&mut self, step: PendingStep, writes: Vec<Write>) -> Batch {
+        let token = Token(self.next_token);
+        self.next_token += 1;
+        self.waiting.push_back((token, step));
+        Batch { token, writes }
+    }
+
+    /// Adds a step without writes, which completes together with the step before it. Returns the step if none is
+    /// waiting.
+    pub(super) fn join(&mut self, step: PendingStep) -> Option<PendingStep> {
+        let Some((_, last)) = self.waiting.back_mut() else { return Some(step) };
+        last.ready = step.ready.or(last.ready);
+        last.term = last.term.max(step.term);
+        last.messages.extend(step.messages);
+        last.committed.extend(step.committed);
+        None
+    }
+
+    /// Takes the steps that are complete once `token` is durable, oldest first.
+    pub(super) fn confirm(&mut self, token: Token) -> Vec<PendingStep> {
+        let done = self.waiting.iter().take_while(|(own, _)| *own <= token).count();
+        let done: Vec<PendingStep> = self.waiting.drain(..done).map(|(_, step)| step).collect();
+        for step in &done {
+            self.durable_term = self.durable_term.max(step.term);
+        }
+        done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use baton_base::disk::Key;
+
+    #[test]
+    fn steps_wait_for_their_batch_and_all_before_it() {
+        let write = || vec![(Key::HardState, None)];
+        let step = |term, ready| PendingStep { term, ready: Some(ready), ..PendingStep::default() };
+        let mut outbox = Outbox::new(0);
+        assert!(outbox.join(step(1, 1)).is_some());
+        let first = outbox.push(step(1, 2), write());
+        assert!(outbox.join(step(1, 3)).is_none());
+        let second = outbox.push(step(2, 4), write());
+
+        assert_eq!(outbox.durable_term(), 0);
+        let ready =
+            |steps: Vec<PendingStep>| steps.iter().map(|step| step.ready).collect::<Vec<_>>();
+        assert_eq!(ready(outbox.confirm(first.token)), [Some(3)]);
+        assert_eq!(outbox.durable_term(), 1);
+        assert_eq!(ready(outbox.confirm(first.token)), []);
+        assert_eq!(ready(outbox.confirm(second.token)), [Some(4)]);
+        assert!(outbox.is_empty());
+    }
+}

@@ -1,0 +1,228 @@
+//! Processing of each raft-rs step: write, send, apply. This file decides which effect waits for which write.
+
+use super::entry::{EntryBody, LogEntry};
+use super::event::{CommittedEntry, Dropped, Output, Rejection};
+use super::message::{MessageBody, SnapshotMeta, VoterMessage};
+use super::outbox::PendingStep;
+use super::raft_types::{INVALID_ID, RaftEntry, RaftMessage, Ready};
+use super::storage::Gone;
+use super::stored::{write_entry, write_hard_state, write_snapshot};
+use super::voter::Voter;
+use super::voter_set::VoterChange;
+use baton_base::disk::{Key, Token, Write};
+use baton_base::id::{LogIndex, VoterId};
+use baton_base::mutant::{self, Mutant};
+
+impl Voter {
+    /// Processes everything that raft-rs has ready.
+    pub(super) fn drain(&mut self) {
+        self.election.set(&mut self.raft);
+        if self.is_founding() {
+            return;
+        }
+        while !self.has_failed() && self.raft.has_ready() {
+            self.take_ready();
+        }
+        self.arriving = None;
+        self.election.set(&mut self.raft);
+        if !self.has_failed() {
+            self.want_snapshot();
+            self.note_role();
+        }
+    }
+
+    fn take_ready(&mut self) {
+        let mut ready = self.raft.ready();
+        let leads = self.leads();
+        let messages = if leads { ready.take_messages() } else { ready.take_persisted_messages() };
+        let mut committed = ready.take_committed_entries();
+        let mut step = PendingStep {
+            ready: Some(ready.number()),
+            term: self.raft.raft.term,
+            messages,
+            ..PendingStep::default()
+        };
+        let Some(mut writes) = self.record(&ready, &mut step) else { return };
+        // Voters stop for good once they hear that they were removed. So nobody may hear of such a commit before it is durable here.
+        // After a crash, this voter would need their votes again.
+        let removes_voters = leads && self.members.is_joint() && committed.iter().any(is_change);
+        if removes_voters && writes.is_empty() {
+            writes.push(write_hard_state(&self.raft.raft.hard_state()));
+        }
+        let holds_back = removes_voters || self.outbox.holds_commits();
+        if holds_back {
+            step.committed = std::mem::take(&mut committed);
+        }
+        self.raft.advance_append_async(ready);
+
+        // A leader may send before its own disk has synced: raft-rs counts the leader only once its entries are
+        // durable. Its term must be durable first, though: see `Outbox::durable_term`.
+        let may_speak = leads && !holds_back && self.outbox.durable_term() == step.term;
+        if may_speak || mutant::active(Mutant::SkippedSync) {
+            let messages = std::mem::take(&mut step.messages);
+            self.send_all(messages);
+        }
+        self.persist(step, writes);
+        for entry in committed {
+            self.apply(&entry);
+        }
+    }
+
+    /// Adds new entries and snapshots to the log in memory, and returns the writes for them. Returns `None` if the
+    /// voter had to stop.
+    fn record(&mut self, ready: &Ready, step: &mut PendingStep) -> Option<Vec<Write>> {
+        let mut writes = Vec::new();
+        if !ready.snapshot().is_empty() {
+            let Some((meta, data)) = self.arriving.take() else {
+                self.fail("a snapshot appeared whose bytes were never fetched".to_owned());
+                return None;
+            };
+            forget(&mut writes, self.raft.mut_store().install(meta.clone(), data.clone()));
+            writes.push(write_snapshot(&meta, &data));
+            step.install = Some((meta, data));
+        }
+        if !ready.entries().is_empty() {
+            forget(&mut writes, self.raft.mut_store().append(ready.entries()));
+            for entry in ready.entries() {
+                match LogEntry::from_raft(entry) {
+                    Ok(entry) => writes.push(write_entry(&entry)),
+                    Err(error) => {
+                        self.fail(error.to_string());
+                        return None;
+                    }
+                }
+            }
+        }
+        // A new commit index alone is not worth a sync, but every other write includes it: a log that holds a
+        // membership change must also record that the previous change was committed.
+        if !writes.is_empty() || ready.must_sync() {
+            writes.push(write_hard_state(&self.raft.raft.hard_state()));
+        }
+        Some(writes)
+    }
+
+    /// Hands out the batch that `step` waits for. A step without writes waits for the batches before it.
+    pub(super) fn persist(&mut self, step: PendingStep, writes: Vec<Write>) {
+        if !writes.is_empty() {
+            let batch = self.outbox.push(step, writes);
+            self.push(Output::Persist(batch));
+        } else if let Some(step) = self.outbox.join(step) {
+            self.done(step);
+        }
+    }
+
+    /// Completes the steps that waited for a durable batch.
+    pub(super) fn persisted(&mut self, token: Token) {
+        for step in self.outbox.confirm(token) {
+            self.done(step);
+        }
+        if self.is_founding() && self.outbox.is_empty() {
+            self.founded();
+        }
+    }
+
+    fn done(&mut self, step: PendingStep) {
+        let index = step.install.as_ref().map(|(meta, _)| meta.index);
+        if let Some((meta, data)) = step.install {
+            self.installed(&meta);
+            let members = meta.members;
+            self.push(Output::Install { index: meta.index, members, snapshot: data });
+        }
+        if let Some(number) = step.ready {
+            self.raft.on_persist_ready(number);
+        }
+        if let Some(index) = index {
+            self.raft.advance_apply_to(index.0);
+        }
+        // A snapshot that has arrived meanwhile includes these entries.
+        let first = self.raft.raft.raft_log.first_index();
+        step.committed
+            .iter()
+            .filter(|entry| entry.index >= first)
+            .for_each(|entry| self.apply(entry));
+        self.send_all(step.messages);
+    }
+
+    fn installed(&mut self, meta: &SnapshotMeta) {
+        self.adopt(meta.members.clone());
+        self.wanted = None;
+        let later = self.proposals.split_off(&meta.index.next());
+        for (_, handle) in std::mem::replace(&mut self.proposals, later).into_values() {
+            self.reject(handle, Rejection::Unknown);
+        }
+    }
+
+    fn send_all(&mut self, messages: Vec<RaftMessage>) {
+        for message in messages {
+            self.send(&message);
+        }
+    }
+
+    fn send(&mut self, raft: &RaftMessage) {
+        let Some(body) = MessageBody::from_raft(raft) else { return };
+        self.say(VoterId(raft.to), raft.term, body);
+    }
+
+    pub(super) fn say(&mut self, to: VoterId, term: u64, body: MessageBody) {
+        let Some(node) = self.addresses.node(to) else {
+            self.count(Dropped::NoAddress);
+            return;
+        };
+        let (session, number) = self.streams.next(node);
+        let message = VoterMessage { from: self.id, to, session, number, term, body };
+        self.push(Output::Send { to: node, message });
+    }
+
+    fn apply(&mut self, raft: &RaftEntry) {
+        let entry = match LogEntry::from_raft(raft) {
+            Ok(entry) => entry,
+            Err(error) => return self.fail(error.to_string()),
+        };
+        let said = match entry.body {
+            EntryBody::Nothing => CommittedEntry::Nothing,
+            EntryBody::Command(command) => CommittedEntry::Command(command),
+            EntryBody::Change(change) => self.apply_change(&change),
+        };
+        self.raft.advance_apply_to(entry.index.0);
+        let handle = self.outcome(entry.index, entry.term);
+        self.push(Output::Committed { index: entry.index, entry: said, handle });
+    }
+
+    /// Applies a membership change, which only now takes effect in raft-rs.
+    fn apply_change(&mut self, change: &VoterChange) -> CommittedEntry {
+        let state = match self.raft.apply_conf_change(&change.to_raft()) {
+            Ok(state) => state,
+            Err(error) => {
+                // Every voter refuses it, because all have the same membership here.
+                tracing::warn!(voter = %self.id, %error, "a change of the voters was refused");
+                return CommittedEntry::Nothing;
+            }
+        };
+        self.adopt(self.members.after(change, &state));
+        if self.leads() && !self.raft.raft.promotable() {
+            // Otherwise raft-rs would go on as leader and panic at its next commit.
+            let term = self.raft.raft.term;
+            self.raft.raft.become_follower(term, INVALID_ID);
+        }
+        CommittedEntry::Voters(self.members.clone())
+    }
+
+    /// Returns the handle of the local proposal that was committed at `index`, if there is one.
+    fn outcome(&mut self, index: LogIndex, term: u64) -> Option<u64> {
+        let (proposed, handle) = self.proposals.remove(&index)?;
+        if proposed == term {
+            return Some(handle);
+        }
+        self.reject(handle, Rejection::Overwritten);
+        None
+    }
+}
+
+fn is_change(entry: &RaftEntry) -> bool {
+    LogEntry::from_raft(entry).is_ok_and(|entry| matches!(entry.body, EntryBody::Change(_)))
+}
+
+/// Adds the deletion of the entries in `gone` to a batch.
+pub(super) fn forget(writes: &mut Vec<Write>, gone: Gone) {
+    writes.extend(gone.map(|index| (Key::Entry(LogIndex(index)), None)));
+}

@@ -1,0 +1,144 @@
+//! Snapshots. Local ones allow the log to be compacted; the leader's replace entries that it no longer has. Only the
+//! hash and length pass through raft-rs. The bytes are fetched like any other content, verified, made durable, and then
+//! installed.
+
+use std::sync::Arc;
+
+use super::config::SNAPSHOT_PATIENCE_TICKS;
+use super::event::{Dropped, Output};
+use super::message::{MessageBody, SnapshotMeta, VoterMessage};
+use super::outbox::PendingStep;
+use super::raft_types::{ProgressState, SnapshotStatus};
+use super::ready::forget;
+use super::stored::{write_hard_state, write_snapshot};
+use super::voter::Voter;
+use super::voter_set::VoterSet;
+use baton_base::id::{ChunkHash, LogIndex, NodeId, Term, VoterId};
+use baton_base::limits::LOG_TAIL_BYTES;
+
+/// Snapshot requested from the owner, with the term and membership at its index.
+#[derive(Debug)]
+pub(super) struct Wanted {
+    index: LogIndex,
+    term: u64,
+    members: VoterSet,
+}
+
+/// Snapshot offered by the leader, while its bytes are being fetched.
+#[derive(Debug)]
+pub(super) struct Fetching {
+    meta: SnapshotMeta,
+    offer: VoterMessage,
+}
+
+impl Voter {
+    /// Returns the latest snapshot, for nodes that fetch its bytes from here.
+    pub fn snapshot(&self) -> Option<(&SnapshotMeta, &Arc<[u8]>)> {
+        self.raft.store().latest()
+    }
+
+    /// Requests a snapshot if the log has grown long, or if the latest one is too old for a member. The state machine
+    /// may be ahead of this log and not answer, so each later entry repeats the request. Otherwise the log would fill
+    /// up and take no more proposals.
+    pub(super) fn want_snapshot(&mut self) {
+        let applied = self.applied();
+        let last = self.raft.store().snapshot_index();
+        let long = applied.0.saturating_sub(last.0) >= self.config.snapshot_every;
+        let due = long || (applied > last && self.raft.store().bytes() >= LOG_TAIL_BYTES);
+        let outdated = self.raft.store().take_outdated() && applied > last;
+        let asked = self.wanted.as_ref().is_some_and(|wanted| wanted.index == applied);
+        if asked || self.outbox.installs() || !(due || outdated) {
+            return;
+        }
+        let Ok(term) = self.raft.raft.raft_log.term(applied.0) else { return };
+        self.wanted = Some(Wanted { index: applied, term, members: self.members.clone() });
+        self.push(Output::WantSnapshot { at: applied });
+    }
+
+    pub(super) fn snapshot_ready(&mut self, index: LogIndex, data: Vec<u8>) {
+        let Some(wanted) = self.wanted.take_if(|wanted| wanted.index == index) else {
+            return self.count(Dropped::Unasked);
+        };
+        let meta = SnapshotMeta {
+            index,
+            term: Term(wanted.term),
+            members: wanted.members,
+            hash: ChunkHash(*blake3::hash(&data).as_bytes()),
+            length: data.len() as u64,
+        };
+        let mut writes = vec![write_snapshot(&meta, &data)];
+        let keep = self.config.keep_behind;
+        forget(&mut writes, self.raft.mut_store().compact(meta, data.into(), keep));
+        // `restore` refuses a snapshot that is newer than the stored commit index.
+        writes.push(write_hard_state(&self.raft.raft.hard_state()));
+        let term = self.raft.raft.term;
+        self.persist(PendingStep { term, ..PendingStep::default() }, writes);
+    }
+
+    /// Returns whether raft-rs would install this snapshot, so that its bytes are needed.
+    pub(super) fn must_fetch(&self, term: u64, meta: &SnapshotMeta) -> bool {
+        let raft = &self.raft.raft;
+        let has_it = raft.raft_log.match_term(meta.index.0, meta.term.0);
+        term >= raft.term && meta.index.0 > raft.raft_log.committed && !has_it
+    }
+
+    /// Requests the bytes of the snapshot in `offer`. Each offer repeats the request, because a broken stream may have
+    /// ended the previous fetch.
+    pub(super) fn fetch(&mut self, from: NodeId, offer: VoterMessage) {
+        let MessageBody::Snapshot(meta) = &offer.body else { return };
+        let meta = meta.clone();
+        let (index, hash, length) = (meta.index, meta.hash, meta.length);
+        self.push(Output::NeedSnapshot { from, index, hash, length });
+        self.fetching = Some(Fetching { meta, offer });
+    }
+
+    pub(super) fn snapshot_fetched(&mut self, index: LogIndex, data: Vec<u8>) {
+        let asked = self.fetching.take_if(|fetching| fetching.meta.index == index);
+        let Some(Fetching { meta, offer }) = asked else {
+            return self.count(Dropped::Unasked);
+        };
+        if !meta.fits(&data) {
+            self.count(Dropped::Unasked);
+            return self.give_up(&offer);
+        }
+        // The log may have moved past this snapshot meanwhile. raft-rs then only reports its position.
+        if self.must_fetch(offer.term, &meta) {
+            self.arriving = Some((meta, data.into()));
+        }
+        self.step(&offer);
+    }
+
+    pub(super) fn snapshot_failed(&mut self, index: LogIndex) {
+        let asked = self.fetching.take_if(|fetching| fetching.meta.index == index);
+        if let Some(Fetching { offer, .. }) = asked {
+            self.give_up(&offer);
+        }
+    }
+
+    fn give_up(&mut self, offer: &VoterMessage) {
+        self.say(offer.from, offer.term, MessageBody::SnapshotLost);
+    }
+
+    /// Reports unanswered snapshot offers as lost, so that raft-rs repeats them.
+    pub(super) fn watch_offers(&mut self) {
+        if !self.leads() {
+            return self.offered.clear();
+        }
+        let fetching: Vec<VoterId> = self.fetching_members().collect();
+        self.offered.retain(|voter, _| fetching.contains(voter));
+        for voter in fetching {
+            let ticks = self.offered.entry(voter).or_default();
+            *ticks += 1;
+            if *ticks >= SNAPSHOT_PATIENCE_TICKS {
+                *ticks = 0;
+                self.raft.report_snapshot(voter.0, SnapshotStatus::Failure);
+            }
+        }
+    }
+
+    fn fetching_members(&self) -> impl Iterator<Item = VoterId> + '_ {
+        let tracked = self.raft.raft.prs().iter();
+        let fetching = tracked.filter(|(_, progress)| progress.state == ProgressState::Snapshot);
+        fetching.map(|(id, _)| VoterId(*id))
+    }
+}

@@ -1,0 +1,175 @@
+//! Log in memory, as raft-rs reads it. Everything in it is also in a batch that has been handed out. The outbox knows
+//! which batches are durable.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use super::message::SnapshotMeta;
+use super::raft_types::{
+    GetEntriesContext, RaftEntry, RaftError, RaftHardState, RaftSnapshot, RaftState, Storage,
+    StorageError,
+};
+use baton_base::id::{LogIndex, VoterId};
+use baton_base::limits::LOG_TAIL_BYTES;
+
+/// End of the log and the latest snapshot.
+#[derive(Debug, Default)]
+pub(super) struct LogStore {
+    /// Hard state at startup. raft-rs keeps its own copy from then on.
+    start: RaftHardState,
+    /// Index and term of the entry before the first one in `entries`.
+    before: (u64, u64),
+    entries: VecDeque<RaftEntry>,
+    /// Bytes of the commands in `entries`.
+    bytes: usize,
+    snapshot: Option<(SnapshotMeta, Arc<[u8]>)>,
+    /// Set when a member needs a newer snapshot than the latest one.
+    outdated: Cell<bool>,
+}
+
+/// Removed entries, which must be deleted from the disk.
+pub(super) type Gone = RangeInclusive<u64>;
+
+impl LogStore {
+    /// Creates a store from restored state. `entries` must follow `before` without a gap.
+    pub(super) fn new(
+        start: RaftHardState,
+        before: (u64, u64),
+        entries: VecDeque<RaftEntry>,
+        snapshot: Option<(SnapshotMeta, Arc<[u8]>)>,
+    ) -> Self {
+        let bytes = entries.iter().map(|entry| entry.data.len()).sum();
+        Self { start, before, entries, bytes, snapshot, outdated: Cell::new(false) }
+    }
+
+    pub(super) fn snapshot_index(&self) -> LogIndex {
+        self.snapshot.as_ref().map_or(LogIndex(0), |(meta, _)| meta.index)
+    }
+
+    pub(super) fn latest(&self) -> Option<(&SnapshotMeta, &Arc<[u8]>)> {
+        self.snapshot.as_ref().map(|(meta, data)| (meta, data))
+    }
+
+    /// Returns whether a member needs a newer snapshot, and resets the flag.
+    pub(super) fn take_outdated(&self) -> bool {
+        self.outdated.take()
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.entries.len() as u64
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn last(&self) -> u64 {
+        self.before.0 + self.len()
+    }
+
+    /// Appends `entries`, replacing all from the first new index on.
+    pub(super) fn append(&mut self, entries: &[RaftEntry]) -> Gone {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
+            return RangeInclusive::new(1, 0);
+        };
+        let old_last = self.last();
+        let keep = first.index.saturating_sub(self.before.0 + 1);
+        let keep = usize::try_from(keep).unwrap_or(usize::MAX).min(self.entries.len());
+        let replaced = self.entries.drain(keep..).map(|entry| entry.data.len());
+        self.bytes -= replaced.sum::<usize>();
+        self.bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+        self.entries.extend(entries.iter().cloned());
+        RangeInclusive::new(last.index + 1, old_last)
+    }
+
+    /// Replaces the whole log by a snapshot from the leader.
+    pub(super) fn install(&mut self, meta: SnapshotMeta, data: Arc<[u8]>) -> Gone {
+        // The entry at `before` may still be on disk, where `restore` looks for its term. Delete it too.
+        let gone = RangeInclusive::new(self.before.0, self.last());
+        self.before = (meta.index.0, meta.term.0);
+        self.entries.clear();
+        self.bytes = 0;
+        self.snapshot = Some((meta, data));
+        gone
+    }
+
+    /// Stores a local snapshot and drops entries before it, except the last `keep`, or fewer if they are large.
+    pub(super) fn compact(&mut self, meta: SnapshotMeta, data: Arc<[u8]>, keep: u64) -> Gone {
+        let old = self.before.0;
+        let upto = meta.index.0.saturating_sub(keep);
+        while self.before.0 < upto
+            || (self.before.0 < meta.index.0 && self.bytes > LOG_TAIL_BYTES / 4)
+        {
+            let Some(entry) = self.entries.pop_front() else { break };
+            self.bytes -= entry.data.len();
+            self.before = (entry.index, entry.term);
+        }
+        self.snapshot = Some((meta, data));
+        // The entry at `before` stays on disk, because `restore` needs its term.
+        RangeInclusive::new(old, self.before.0.saturating_sub(1))
+    }
+}
+
+impl Storage for LogStore {
+    fn initial_state(&self) -> raft::Result<RaftState> {
+        let members = self.snapshot.as_ref().map(|(meta, _)| meta.members.to_raft());
+        Ok(RaftState::new(self.start.clone(), members.unwrap_or_default()))
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        max_size: impl Into<Option<u64>>,
+        _context: GetEntriesContext,
+    ) -> raft::Result<Vec<RaftEntry>> {
+        if low <= self.before.0 {
+            return Err(RaftError::Store(StorageError::Compacted));
+        }
+        if high > self.last() + 1 {
+            return Err(RaftError::Store(StorageError::Unavailable));
+        }
+        let skip = usize::try_from(low - self.before.0 - 1).unwrap_or(usize::MAX);
+        let count = usize::try_from(high.saturating_sub(low)).unwrap_or(usize::MAX);
+        let mut entries: Vec<_> = self.entries.iter().skip(skip).take(count).cloned().collect();
+        raft::util::limit_size(&mut entries, max_size.into());
+        Ok(entries)
+    }
+
+    fn term(&self, index: u64) -> raft::Result<u64> {
+        if index == self.before.0 {
+            return Ok(self.before.1);
+        }
+        if index < self.before.0 {
+            return Err(RaftError::Store(StorageError::Compacted));
+        }
+        let place = usize::try_from(index - self.before.0 - 1).unwrap_or(usize::MAX);
+        let entry = self.entries.get(place);
+        entry.map(|entry| entry.term).ok_or(RaftError::Store(StorageError::Unavailable))
+    }
+
+    fn first_index(&self) -> raft::Result<u64> {
+        Ok(self.before.0 + 1)
+    }
+
+    fn last_index(&self) -> raft::Result<u64> {
+        Ok(self.last())
+    }
+
+    /// Refuses a snapshot without `to` as a member, because `to` would always reject it. A newer one is made first.
+    fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<RaftSnapshot> {
+        match &self.snapshot {
+            Some((meta, _))
+                if meta.index.0 >= request_index && meta.members.node(VoterId(to)).is_some() =>
+            {
+                Ok(meta.to_raft())
+            }
+            _ => {
+                self.outdated.set(true);
+                Err(RaftError::Store(StorageError::SnapshotTemporarilyUnavailable))
+            }
+        }
+    }
+}

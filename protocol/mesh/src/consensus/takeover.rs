@@ -1,0 +1,79 @@
+//! Start of a voter that goes on alone, after the majority of the voters was lost.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::config::VoterConfig;
+use super::entry::{EntryBody, LogEntry};
+use super::event::Output;
+use super::message::SnapshotMeta;
+use super::outbox::Outbox;
+use super::raft_types::RaftHardState;
+use super::storage::LogStore;
+use super::stored::{Identity, RestoreError, write_entry, write_hard_state, write_snapshot};
+use super::voter::Voter;
+use super::voter_set::VoterSet;
+use baton_base::disk::Write;
+use baton_base::id::{ChunkHash, LogIndex, NodeId, Term, VoterId};
+use baton_base::time::Instant;
+
+/// Start of the new log.
+#[derive(Debug)]
+pub struct TakeoverStart {
+    /// Id of the voter, which no other one has had.
+    pub voter: VoterId,
+    /// Node of the voter.
+    pub node: NodeId,
+    /// Log index of the state with which the voter starts.
+    pub at: LogIndex,
+    /// Term of that state, above all terms of the lost voters.
+    pub term: Term,
+    /// First command of the new log.
+    pub command: Vec<u8>,
+    /// Writes that become durable together with the voter, or not at all. They come first.
+    pub with: Vec<Write>,
+}
+
+impl Voter {
+    /// Creates the only voter of a mesh that has lost the majority of its voters. `state_with` returns the replicated state
+    /// with the given voters.
+    ///
+    /// # Errors
+    /// raft-rs refuses to start.
+    pub fn take_over(
+        config: VoterConfig,
+        start: TakeoverStart,
+        now: Instant,
+        state_with: impl FnOnce(&VoterSet) -> Vec<u8>,
+    ) -> Result<Self, RestoreError> {
+        let TakeoverStart { voter, node, at, term, command, with } = start;
+        let members = VoterSet { voters: [(voter, node)].into(), ..VoterSet::default() };
+        let state: Arc<[u8]> = state_with(&members).into();
+        let hash = ChunkHash(*blake3::hash(&state).as_bytes());
+        let length = state.len() as u64;
+        let meta = SnapshotMeta { index: at, term, members: members.clone(), hash, length };
+        let hard_state = RaftHardState { term: term.0, commit: at.0, ..RaftHardState::default() };
+        let body = EntryBody::Command(command);
+        let entry = LogEntry { term: term.0, index: at.next(), body };
+        let raft_entry =
+            entry.to_raft().map_err(|error| RestoreError::Refused(error.to_string()))?;
+
+        let identity = Identity { voter, node, starts: 1 };
+        let mut writes = with;
+        writes.extend([
+            identity.write(),
+            write_hard_state(&hard_state),
+            write_snapshot(&meta, &state),
+            write_entry(&entry),
+        ]);
+        let snapshot = Some((meta, Arc::clone(&state)));
+        let entries = VecDeque::from([raft_entry]);
+        let log = LogStore::new(hard_state, (at.0, term.0), entries, snapshot);
+        let mut lone = Self::begin(config, identity, log, now)?;
+        lone.adopt(members.clone());
+        lone.push(Output::Install { index: at, members, snapshot: state });
+        lone.outbox = Outbox::new(0);
+        lone.start_founding(term.0, writes);
+        Ok(lone)
+    }
+}

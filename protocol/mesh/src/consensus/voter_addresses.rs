@@ -1,0 +1,85 @@
+//! Address book of the voters. An id never moves to a second node, so a known address stays valid.
+
+use std::collections::BTreeMap;
+
+use super::config::BOOK_MAX;
+use super::voter_set::VoterSet;
+use baton_base::id::{NodeId, VoterId};
+
+#[derive(Debug, Default)]
+pub(super) struct VoterAddresses {
+    nodes: BTreeMap<VoterId, NodeId>,
+}
+
+impl VoterAddresses {
+    pub(super) fn node(&self, voter: VoterId) -> Option<NodeId> {
+        self.nodes.get(&voter).copied()
+    }
+
+    /// Returns the voters that live, or lived, on `node`.
+    pub(super) fn voters_on(&self, node: NodeId) -> Vec<VoterId> {
+        self.nodes.iter().filter(|(_, on)| **on == node).map(|(voter, _)| *voter).collect()
+    }
+
+    /// Takes over the addresses in the log, which outrank others.
+    pub(super) fn confirm(&mut self, members: &VoterSet) {
+        for (voter, _) in members.all() {
+            self.nodes.remove(&voter);
+        }
+        self.learn(members.all(), members);
+    }
+
+    /// Adds addresses of unknown voters; known ones do not change. When the book is full, it drops the lowest id that
+    /// is not in `members`, which is the oldest.
+    pub(super) fn learn(
+        &mut self,
+        voters: impl IntoIterator<Item = (VoterId, NodeId)>,
+        members: &VoterSet,
+    ) {
+        for (voter, node) in voters {
+            self.nodes.entry(voter).or_insert(node);
+            if self.nodes.len() > BOOK_MAX {
+                self.forget_one(members);
+            }
+        }
+    }
+
+    fn forget_one(&mut self, members: &VoterSet) {
+        let oldest = self.nodes.keys().find(|voter| members.node(**voter).is_none()).copied();
+        if let Some(oldest) = oldest {
+            self.nodes.remove(&oldest);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(byte: u8) -> NodeId {
+        NodeId([byte; 32])
+    }
+
+    #[test]
+    fn what_is_known_stays_and_the_log_outranks_what_was_told() {
+        let mut book = VoterAddresses::default();
+        let members = VoterSet { voters: [(VoterId(1), node(1))].into(), ..VoterSet::default() };
+        book.learn([(VoterId(1), node(9)), (VoterId(2), node(2))], &VoterSet::default());
+        book.learn([(VoterId(2), node(8))], &VoterSet::default());
+        assert_eq!(book.node(VoterId(2)), Some(node(2)));
+        book.confirm(&members);
+        assert_eq!(book.node(VoterId(1)), Some(node(1)));
+        assert_eq!(book.voters_on(node(9)), []);
+    }
+
+    #[test]
+    fn it_is_bounded_and_forgets_no_member() {
+        let mut book = VoterAddresses::default();
+        let members = VoterSet { voters: [(VoterId(1), node(1))].into(), ..VoterSet::default() };
+        book.confirm(&members);
+        book.learn((2..2_000).map(|id| (VoterId(id), node(2))), &members);
+        assert_eq!(book.nodes.len(), BOOK_MAX);
+        assert_eq!(book.node(VoterId(1)), Some(node(1)));
+        assert_eq!(book.node(VoterId(1_999)), Some(node(2)));
+    }
+}

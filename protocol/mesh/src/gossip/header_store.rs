@@ -1,0 +1,80 @@
+//! Release headers that a node keeps and spreads.
+//!
+//! The number of headers is limited. Which ones stay depends only on the set, not on the order of arrival. Otherwise
+//! two nodes would keep sending each other headers that the other one has just dropped. Each service keeps its newest
+//! headers. If there are too many in total, the service with the most loses its oldest.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::signed_header::SignedHeader;
+use baton_base::id::{ReleaseId, Sequence, ServiceName};
+use baton_base::limits::RELEASES_PER_SERVICE;
+
+/// Headers that a node keeps. A list of their ids fits into one message.
+pub(super) const HEADERS_MAX: usize = 1024;
+
+/// Function that reads the service and the sequence number of a header, which is all that gossip needs to know of a release.
+pub type PositionOf = fn(&SignedHeader) -> Option<(ServiceName, Sequence)>;
+
+#[derive(Debug)]
+pub(super) struct HeaderStore {
+    position_of: PositionOf,
+    headers: BTreeMap<ReleaseId, SignedHeader>,
+    services: BTreeMap<ServiceName, BTreeSet<(Sequence, ReleaseId)>>,
+    digest: [u8; 32],
+}
+
+impl HeaderStore {
+    pub(super) fn new(position_of: PositionOf) -> Self {
+        let digest = digest(core::iter::empty());
+        Self { position_of, headers: BTreeMap::new(), services: BTreeMap::new(), digest }
+    }
+
+    pub(super) fn can_read(&self, header: &SignedHeader) -> bool {
+        (self.position_of)(header).is_some()
+    }
+
+    pub(super) fn headers(&self) -> &BTreeMap<ReleaseId, SignedHeader> {
+        &self.headers
+    }
+
+    /// Returns the BLAKE3 hash of the sorted ids.
+    pub(super) fn digest(&self) -> [u8; 32] {
+        self.digest
+    }
+
+    /// Stores a header, and returns the releases dropped to make room, which may include the new one. A header that
+    /// cannot be read is dropped at once.
+    pub(super) fn put(&mut self, header: SignedHeader) -> Vec<ReleaseId> {
+        let id = header.id();
+        let Some((service, sequence)) = (self.position_of)(&header) else { return vec![id] };
+        self.headers.insert(id, header);
+        let releases = self.services.entry(service.clone()).or_default();
+        releases.insert((sequence, id));
+        let mut gone = Vec::new();
+        if releases.len() > RELEASES_PER_SERVICE {
+            gone.extend(self.drop_oldest(&service));
+        }
+        if self.headers.len() > HEADERS_MAX {
+            let largest = self.services.iter().max_by_key(|(_, releases)| releases.len());
+            let largest = largest.map(|(service, _)| service.clone());
+            gone.extend(largest.and_then(|service| self.drop_oldest(&service)));
+        }
+        self.digest = digest(self.headers.keys());
+        gone
+    }
+
+    fn drop_oldest(&mut self, service: &ServiceName) -> Option<ReleaseId> {
+        let (_, oldest) = self.services.get_mut(service)?.pop_first()?;
+        self.headers.remove(&oldest);
+        Some(oldest)
+    }
+}
+
+fn digest<'a>(ids: impl Iterator<Item = &'a ReleaseId>) -> [u8; 32] {
+    let mut hasher = blake3::Hasher::new();
+    for id in ids {
+        hasher.update(&id.0);
+    }
+    *hasher.finalize().as_bytes()
+}

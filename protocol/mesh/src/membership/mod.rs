@@ -1,0 +1,466 @@
+//! Selects the nodes that a node connects to, and tracks which of them are alive.
+//!
+//! Up to [`FULL_MESH_MAX`] members, all nodes are connected to each other. In a larger mesh, a node has some
+//! thirty neighbors, most of them in its own zone. It also connects to the leader and, if it is a voter, to
+//! the other voters: see `view`.
+//!
+//! The members come from the committed roster. Until there is one, and whenever no connection is left, a node
+//! finds the mesh by its bootstrap addresses and its address book.
+//!
+//! Of two members that want a connection, the one with the lower id dials. The other one dials only after it
+//! has waited for [`GRACE`]. The node that dialed a connection closes it when neither end wants it any more,
+//! as far as that node knows. If the other end still wants the connection, it dials, and is then the one to
+//! close it.
+//!
+//! A neighbor is **near** while it is connected: the two exchange chunks. The leader and other connected
+//! nodes are not near, so that no node has to pass on more than its share. So a node that reaches the leader
+//! but none of its own neighbors gets no chunks until one of them is back.
+
+mod address;
+mod address_book;
+mod circles;
+mod dialer;
+mod event;
+mod roster;
+#[cfg(test)]
+mod tests;
+mod view;
+
+pub use address::{Address, AddressError};
+pub use event::{ConnectionCommand, ConnectionEvent, Input, Output};
+pub use roster::{Roster, RosterEntry};
+pub use view::FULL_MESH_MAX;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use baton_base::assertion;
+use baton_base::id::{NodeId, ZoneName};
+use baton_base::machine::Machine;
+use baton_base::rng::Rng;
+use baton_base::time::Instant;
+
+use address_book::AddressBook;
+use dialer::Dialer;
+
+/// Time without a frame after which a member is silent. Gossip sends at least one every 3.6 s.
+const SILENT_AFTER: Duration = Duration::from_secs(5);
+
+/// Interval between two checks for nodes to dial, while some node is missing.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Interval between these checks while no node is missing.
+const LOOK_RARELY: Duration = Duration::from_secs(1);
+
+/// Time that the node with the higher id leaves the other one to dial first: several round trips on a long link.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// Time after which a second address of a node is tried in parallel to the first.
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_secs(1);
+
+/// Time without connections after which a member tries its address book and the bootstrap addresses. Most
+/// often its neighbors answer before, or are about to dial it.
+const ALONE_FOR: Duration = Duration::from_secs(3);
+
+/// Interval at which the bootstrap addresses are tried while some neighbor is missing, as the roster's
+/// addresses may all be out of date.
+const BOOTSTRAP_EVERY: Duration = Duration::from_secs(60);
+
+/// Maximum number of bootstrap addresses. Further ones are ignored.
+const BOOTSTRAP_MAX: usize = 64;
+
+/// Number of pending dials at which a node without connections stops dialing members of its address book.
+const BOOK_DIALS: usize = 8;
+
+/// Minimum duration of a connection that marks its address as a good one.
+const LASTED: Duration = Duration::from_secs(5);
+
+/// Time for which a node keeps a connection that it dialed and no longer wants. It may want the connection
+/// again when the leader or the roster changes.
+const UNWANTED_FOR: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug)]
+struct Connection {
+    admitted: bool,
+    near: bool,
+    /// Zone of the node, as last reported when it became near.
+    zone: Option<ZoneName>,
+    /// Address that was dialed, if this node dialed.
+    address: Option<Address>,
+    since: Instant,
+    heard: Instant,
+    unwanted_since: Option<Instant>,
+}
+
+/// Member that this node wants to be connected to and is not.
+#[derive(Clone, Copy, Debug)]
+struct Absent {
+    since: Instant,
+    dialed: Option<Instant>,
+}
+
+/// Membership of one node.
+#[derive(Debug)]
+pub struct Membership {
+    me: NodeId,
+    roster: Arc<Roster>,
+    view: BTreeSet<NodeId>,
+    links: BTreeMap<NodeId, Connection>,
+    absent: BTreeMap<NodeId, Absent>,
+    leader: Option<NodeId>,
+    bootstrap: Vec<Address>,
+    bootstrap_at: Instant,
+    alone_since: Option<Instant>,
+    book: AddressBook,
+    /// Addresses that are newer than those in the roster.
+    moved: BTreeMap<NodeId, Vec<Address>>,
+    dialer: Dialer,
+    now: Instant,
+    look_at: Instant,
+    outputs: VecDeque<Output>,
+}
+
+impl Membership {
+    /// Creates a membership that knows no other node. `seed` is for the jitter of its dials.
+    pub fn new(me: NodeId, seed: u64) -> Self {
+        Self {
+            me,
+            roster: Arc::default(),
+            view: BTreeSet::new(),
+            links: BTreeMap::new(),
+            absent: BTreeMap::new(),
+            leader: None,
+            bootstrap: Vec::new(),
+            bootstrap_at: Instant::ZERO,
+            alone_since: None,
+            book: AddressBook::default(),
+            moved: BTreeMap::new(),
+            dialer: Dialer::new(Rng::new(seed)),
+            now: Instant::ZERO,
+            look_at: Instant::ZERO,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    fn is_heard(&self, link: &Connection) -> bool {
+        link.admitted && self.now.since(link.heard) <= SILENT_AFTER
+    }
+
+    fn is_member(&self) -> bool {
+        self.roster.get(self.me).is_some()
+    }
+
+    fn wants(&self, node: NodeId) -> bool {
+        self.view.contains(&node) || self.leader == Some(node)
+    }
+
+    // --- the roster -------------------------------------------------------------------------------
+
+    fn take_roster(&mut self, roster: Arc<Roster>) {
+        if Arc::ptr_eq(&roster, &self.roster) || roster == self.roster {
+            return;
+        }
+        let before = core::mem::replace(&mut self.roster, roster);
+        let gone = |node: &NodeId| before.get(*node).is_some() && self.roster.get(*node).is_none();
+        for node in self.links.keys().copied().filter(gone).collect::<Vec<_>>() {
+            self.hang_up(node, "it is no member any more");
+        }
+        let roster = &self.roster;
+        self.moved.retain(|node, _| {
+            roster
+                .get(*node)
+                .zip(before.get(*node))
+                .is_some_and(|(a, b)| a.addresses == b.addresses)
+        });
+        self.view = view::choose(self.me, &self.roster);
+        self.book.follow(self.me, &self.roster, &self.view);
+        let members = self.links.keys().copied().filter(|it| self.roster.get(*it).is_some());
+        for node in members.collect::<Vec<_>>() {
+            self.note_near(node);
+        }
+        self.look_at = self.now;
+    }
+
+    // --- connections ------------------------------------------------------------------------------
+
+    fn take_connection(&mut self, now: Instant, event: ConnectionEvent) {
+        match event {
+            ConnectionEvent::Connected { node, address, .. } => self.connected(now, node, address),
+            ConnectionEvent::Disconnected { node } => self.disconnected(now, node),
+            ConnectionEvent::DialFailed { address } => self.dialer.failed(now, &address),
+        }
+    }
+
+    fn hang_up(&mut self, node: NodeId, reason: &str) {
+        let reason = reason.to_owned();
+        self.outputs.push_back(Output::Connection(ConnectionCommand::HangUp { node, reason }));
+    }
+
+    fn connected(&mut self, now: Instant, node: NodeId, address: Option<Address>) {
+        if node == self.me {
+            if let Some(address) = address {
+                self.dialer.is_self(address);
+            }
+            return self.hang_up(node, "it is this node itself");
+        }
+        if let Some(address) = &address {
+            self.dialer.connected(address);
+        }
+        let link = Connection {
+            admitted: false,
+            near: false,
+            zone: None,
+            address,
+            since: now,
+            heard: now,
+            unwanted_since: None,
+        };
+        self.links.entry(node).or_insert(link);
+        self.absent.remove(&node);
+    }
+
+    fn admitted(&mut self, now: Instant, node: NodeId) {
+        let Some(link) = self.links.get_mut(&node) else { return };
+        link.heard = now;
+        if link.admitted {
+            return;
+        }
+        link.admitted = true;
+        if let Some(address) = &link.address {
+            self.book.worked(node, address);
+        }
+        self.outputs.push_back(Output::Up { node });
+        self.note_near(node);
+    }
+
+    /// Returns whether this node exchanges chunks with `node`. Both ends agree once they have the same
+    /// roster, as each can compute the choice of the other. A node that is not a member yet takes every node as near.
+    fn is_near(&self, node: NodeId) -> bool {
+        let chosen = || view::is_chosen_by(node, self.me, &self.roster);
+        !self.is_member() || self.view.contains(&node) || chosen()
+    }
+
+    /// Reports whether `node` is near, if that or its zone has changed.
+    fn note_near(&mut self, node: NodeId) {
+        let near = self.is_near(node);
+        let zone = self.roster.get(node).and_then(|entry| entry.zone.clone());
+        let Some(link) = self.links.get_mut(&node).filter(|link| link.admitted) else { return };
+        if near && !(link.near && link.zone == zone) {
+            self.outputs.push_back(Output::Near { node, zone: zone.clone() });
+        } else if link.near && !near {
+            self.outputs.push_back(Output::Far { node });
+        }
+        (link.near, link.zone) = (near, zone);
+    }
+
+    fn disconnected(&mut self, now: Instant, node: NodeId) {
+        let Some(link) = self.links.remove(&node) else { return };
+        let good = link.admitted && now.since(link.since) >= LASTED;
+        let known: BTreeSet<_> = link.address.into_iter().chain(self.addresses(node)).collect();
+        for address in known {
+            match good {
+                true => self.dialer.lasted(now, &address),
+                // An address that is refused each time is dialed ever more rarely.
+                false => self.dialer.failed(now, &address),
+            }
+        }
+        if link.admitted {
+            self.outputs.push_back(Output::Down { node });
+        }
+        self.look_at = now;
+    }
+
+    /// Returns the addresses at which `node` may be reached, best first.
+    fn addresses(&self, node: NodeId) -> Vec<Address> {
+        let known = match self.book.addresses(node) {
+            [] => self.roster.get(node).map(|it| address_book::merge(&it.addresses, &[])),
+            known => Some(known.to_vec()),
+        };
+        let moved = self.moved.get(&node).into_iter().flatten().cloned();
+        moved.chain(known.unwrap_or_default()).collect()
+    }
+
+    // --- dialing and hanging up -------------------------------------------------------------------
+
+    fn look(&mut self, now: Instant) {
+        if now < self.look_at {
+            return;
+        }
+        self.dialer.expire(now);
+        self.note_absent(now);
+        self.note_alone(now);
+        self.dial_absent(now);
+        self.dial_book(now);
+        self.dial_bootstrap(now);
+        self.leave_unwanted(now);
+        if let Some(book) = self.book.write(now) {
+            self.outputs.push_back(Output::Remember(book));
+        }
+        let calm = self.absent.is_empty() && self.alone_since.is_none();
+        self.look_at = now.after(if calm { LOOK_RARELY } else { LOOK_EVERY });
+    }
+
+    fn note_absent(&mut self, now: Instant) {
+        let wanted = self.view.iter().chain(&self.leader).copied();
+        let absent: Vec<_> =
+            wanted.filter(|node| *node != self.me && !self.links.contains_key(node)).collect();
+        self.absent.retain(|node, _| absent.contains(node));
+        for node in absent {
+            self.absent.entry(node).or_insert(Absent { since: now, dialed: None });
+        }
+    }
+
+    fn note_alone(&mut self, now: Instant) {
+        let alone = !self.links.values().any(|link| self.is_heard(link));
+        self.alone_since = alone.then(|| self.alone_since.unwrap_or(now));
+    }
+
+    fn dial_absent(&mut self, now: Instant) {
+        for (node, absent) in self.absent.clone() {
+            // The leader does not dial nodes outside its view, so do not wait for it.
+            let theirs = node < self.me && self.view.contains(&node);
+            let too_early = theirs && now.since(absent.since) < GRACE;
+            let waiting = absent.dialed.is_some_and(|at| now.since(at) < NEXT_ADDRESS_AFTER);
+            if too_early || waiting {
+                continue;
+            }
+            let addresses = self.addresses(node);
+            let dialed = addresses.into_iter().any(|it| self.dial(now, it, Some(node)));
+            if let Some(absent) = self.absent.get_mut(&node).filter(|_| dialed) {
+                absent.dialed = Some(now);
+            }
+        }
+    }
+
+    /// Returns whether this node must find the mesh by other means than the roster.
+    fn is_lost(&self, now: Instant) -> bool {
+        let patience = if self.is_member() { ALONE_FOR } else { Duration::ZERO };
+        self.alone_since.is_some_and(|since| now.since(since) >= patience)
+    }
+
+    fn dial_book(&mut self, now: Instant) {
+        if !self.is_lost(now) {
+            return;
+        }
+        let unlinked = |node: &NodeId| !self.links.contains_key(node) && !self.wants(*node);
+        let mut nodes: Vec<_> = self.book.nodes().filter(unlinked).collect();
+        self.dialer.shuffle(&mut nodes);
+        for node in nodes {
+            if self.dialer.in_flight() >= BOOK_DIALS {
+                return;
+            }
+            for address in self.addresses(node) {
+                self.dial(now, address, Some(node));
+            }
+        }
+    }
+
+    fn dial_bootstrap(&mut self, now: Instant) {
+        let rarely = !self.absent.is_empty() && now >= self.bootstrap_at;
+        if self.is_member() && !self.is_lost(now) && !rarely {
+            return;
+        }
+        self.bootstrap_at = now.after(BOOTSTRAP_EVERY);
+        for address in self.bootstrap.clone() {
+            if !self.is_linked_at(&address) {
+                self.dial(now, address, None);
+            }
+        }
+    }
+
+    fn is_linked_at(&self, address: &Address) -> bool {
+        let mut links = self.links.iter();
+        links.any(|(node, link)| {
+            link.address.as_ref() == Some(address) || self.addresses(*node).contains(address)
+        })
+    }
+
+    fn dial(&mut self, now: Instant, address: Address, expect: Option<NodeId>) -> bool {
+        let recorded = self.roster.get(self.me).map(|it| &it.addresses);
+        let own = self.moved.get(&self.me).or(recorded).is_some_and(|it| it.contains(&address));
+        let may = !own && self.dialer.may_dial(now, &address);
+        if may {
+            let dial = ConnectionCommand::Dial { address, expect };
+            self.outputs.push_back(Output::Connection(dial));
+        }
+        may
+    }
+
+    fn leave_unwanted(&mut self, now: Instant) {
+        // A candidate keeps all its connections: it joins through them, and does not know its neighbors yet.
+        let settled = self.is_member();
+        let (leader, roster) = (self.leader, &self.roster);
+        let mut unwanted = Vec::new();
+        for (node, link) in &mut self.links {
+            let own = link.admitted && link.address.is_some() && roster.get(*node).is_some();
+            if !settled || !own || link.near || leader == Some(*node) {
+                link.unwanted_since = None;
+                continue;
+            }
+            let since = *link.unwanted_since.get_or_insert(now);
+            if now.since(since) >= UNWANTED_FOR {
+                link.unwanted_since = Some(now); // repeated if the connection stays open
+                unwanted.push(*node);
+            }
+        }
+        for node in unwanted {
+            self.hang_up(node, "it is no neighbor in the mesh as it is now");
+        }
+    }
+}
+
+impl Machine for Membership {
+    type Input = Input;
+    type Output = Output;
+
+    fn handle(&mut self, now: Instant, input: Input) {
+        self.now = now;
+        match input {
+            Input::Timeout => {}
+            Input::Roster(roster) => self.take_roster(roster),
+            Input::Bootstrap(mut addresses) => {
+                addresses.truncate(BOOTSTRAP_MAX);
+                self.bootstrap = addresses;
+            }
+            Input::Remembered(book) => self.book.restore(&book),
+            Input::Connection(event) => self.take_connection(now, event),
+            Input::Admitted { node } => self.admitted(now, node),
+            Input::Heard { node } => {
+                if let Some(link) = self.links.get_mut(&node) {
+                    link.heard = now;
+                }
+            }
+            Input::Moved { node, addresses } => {
+                self.moved.insert(node, addresses);
+                self.look_at = now;
+            }
+            Input::Leader(leader) => {
+                self.leader = leader;
+                self.look_at = now;
+            }
+        }
+        self.look(now);
+    }
+
+    fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    fn poll_timeout(&self) -> Option<Instant> {
+        Some(self.look_at)
+    }
+
+    fn check(&self) {
+        let is_other = !self.links.contains_key(&self.me);
+        assertion::holds(is_other, || "a node is connected to itself".to_owned());
+        for (node, link) in &self.links {
+            assertion::holds(link.admitted || !link.near, || {
+                format!("{node:?} gets chunks, and has not proved its membership")
+            });
+            assertion::holds(!self.absent.contains_key(node), || {
+                format!("{node:?} is connected, and counts as absent")
+            });
+        }
+    }
+}

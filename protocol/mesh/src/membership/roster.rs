@@ -1,0 +1,76 @@
+//! Members of the mesh, in the form that membership uses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
+
+use crate::membership::Address;
+use crate::membership::circles::Circles;
+use crate::membership::view::ZONE_CIRCLE_MIN;
+use baton_base::id::{NodeId, ZoneName};
+
+/// Member in the roster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RosterEntry {
+    /// Id of the member.
+    pub node: NodeId,
+    /// Zone of the member.
+    pub zone: Option<ZoneName>,
+    /// Addresses at which the member is reached.
+    pub addresses: Vec<Address>,
+    /// Whether the member is a voter.
+    pub voter: bool,
+}
+
+/// All members, and data derived from them. The data is computed once for all nodes that share the roster.
+#[derive(Debug, Default)]
+pub struct Roster {
+    entries: BTreeMap<NodeId, RosterEntry>,
+    voters: BTreeSet<NodeId>,
+    circles: OnceLock<Circles>,
+}
+
+impl PartialEq for Roster {
+    fn eq(&self, other: &Self) -> bool {
+        self.entries == other.entries
+    }
+}
+
+impl FromIterator<RosterEntry> for Roster {
+    fn from_iter<I: IntoIterator<Item = RosterEntry>>(entries: I) -> Self {
+        let entries: BTreeMap<_, _> =
+            entries.into_iter().map(|entry| (entry.node, entry)).collect();
+        let voters = entries.values().filter(|entry| entry.voter).map(|entry| entry.node).collect();
+        Self { entries, voters, circles: OnceLock::new() }
+    }
+}
+
+impl Roster {
+    /// Returns the entry of `node`, or `None` if it is not a member.
+    pub fn get(&self, node: NodeId) -> Option<&RosterEntry> {
+        self.entries.get(&node)
+    }
+
+    /// Returns the number of members.
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Returns whether there are no members.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns the members, ordered by id.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.entries.keys().copied()
+    }
+
+    /// Returns the voters.
+    pub fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.voters.iter().copied()
+    }
+
+    pub(super) fn circles(&self) -> &Circles {
+        self.circles.get_or_init(|| Circles::of(&self.entries, ZONE_CIRCLE_MIN))
+    }
+}

@@ -1,0 +1,114 @@
+//! Limits that a person has set on the rate of chunks.
+
+use core::num::NonZeroU64;
+use core::str::FromStr;
+use core::time::Duration;
+
+use baton_base::time::Instant;
+
+/// Time by which a sender may be ahead of its rate. It makes up for timers that wake late.
+const BURST: Duration = Duration::from_millis(20);
+
+/// Lowest limit in bits per second. Below it, a chunk would take longer than its receiver waits.
+const RATE_MIN: f64 = 1e6;
+
+/// Limits of one node; `None` for no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Bandwidth {
+    /// Rate at which the node sends.
+    pub upload: Option<Rate>,
+    /// Rate at which the node fetches. With this limit, it takes only chunks that it has requested.
+    pub download: Option<Rate>,
+    /// Rate at which the node and its neighbors in its zone together send to each other zone.
+    pub between_zones: Option<Rate>,
+}
+
+/// Bytes per second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rate(NonZeroU64);
+
+/// Text that is no usable rate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("write a rate of at least 1 Mbit/s, such as \"200 Mbit/s\", \"1 Gbit/s\" or \"25 MB/s\"")]
+pub struct RateError;
+
+impl FromStr for Rate {
+    type Err = RateError;
+
+    fn from_str(text: &str) -> Result<Self, RateError> {
+        let begins_unit = |sign: char| sign.is_alphabetic() && !matches!(sign, 'e' | 'E');
+        let (number, unit) = text.trim().split_at(text.trim().find(begins_unit).ok_or(RateError)?);
+        let bits = number
+            .trim()
+            .parse::<f64>()
+            .ok()
+            .zip(bits_of(unit))
+            .map(|(number, bits)| number * bits);
+        let bits = bits.filter(|bits| bits.is_finite() && *bits >= RATE_MIN);
+        bits.and_then(|bits| NonZeroU64::new((bits / 8.0) as u64)).map(Self).ok_or(RateError)
+    }
+}
+
+/// Returns the bits in a second that a unit stands for. `mb/s` may mean bits or bytes, and has none.
+fn bits_of(unit: &str) -> Option<f64> {
+    let prefixes = [
+        ("ki", 1024.0),
+        ("mi", 1_048_576.0),
+        ("gi", 1_073_741_824.0),
+        ("k", 1e3),
+        ("m", 1e6),
+        ("g", 1e9),
+    ];
+    let lower = unit.to_ascii_lowercase();
+    let (prefix, factor) = prefixes.into_iter().find(|(prefix, _)| lower.starts_with(prefix))?;
+    match (unit.get(prefix.len()..)?, lower.get(prefix.len()..)?) {
+        ("B/s" | "Bps", _) | (_, "byte/s" | "bytes/s") => Some(factor * 8.0),
+        ("bps", _) | (_, "bit" | "bit/s" | "bits/s") => Some(factor),
+        ("b/s", _) if unit != lower => Some(factor),
+        _ => None,
+    }
+}
+
+/// Account of the bytes that have used a limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Throttle {
+    /// Time until which these bytes take at the limit's rate.
+    used_until: Instant,
+}
+
+impl Throttle {
+    pub fn charge(&mut self, now: Instant, bytes: u64, limit: Option<Rate>) {
+        let Some(Rate(rate)) = limit else { return };
+        let takes = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
+        self.used_until = self.used_until.max(now).after(takes);
+    }
+
+    /// Returns the time from which more bytes may go; `None` if they may now.
+    pub fn closed_until(&self, now: Instant) -> Option<Instant> {
+        let wait = self.used_until.since(now).saturating_sub(BURST);
+        (!wait.is_zero()).then(|| now.after(wait))
+    }
+
+    pub fn is_open(&self, now: Instant) -> bool {
+        self.closed_until(now).is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_needs_its_unit() {
+        assert_eq!("200 Mbit/s".parse::<Rate>(), "25MB/s".parse());
+        assert_eq!("0.2 Gbit/s".parse::<Rate>().unwrap().0.get(), 25_000_000);
+        for same in ["200Mbps", "200mbit", " 200 Mb/s ", "200000 kbit/s", "25 MBps", "2e2 Mbit/s"] {
+            assert_eq!(same.parse::<Rate>(), "25MB/s".parse(), "{same}");
+        }
+        for wrong in
+            ["200", "25 mb/s", "200 Mb", "0 Mbit/s", "-5 Mbit/s", "inf Gbit/s", "NaN MB/s", ""]
+        {
+            assert_eq!(wrong.parse::<Rate>(), Err(RateError), "{wrong}");
+        }
+    }
+}

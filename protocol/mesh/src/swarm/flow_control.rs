@@ -1,0 +1,117 @@
+//! Limits how much data is on its way to this node, so that many senders do not fill its queue.
+//!
+//! A chunk counts until it is on the disk, so the limits also follow the rate of a slow disk.
+
+use core::time::Duration;
+
+use baton_base::time::Instant;
+
+/// Limit on data that is on its way to this node, as time at the recent rate. Longer than most round trips,
+/// so that the link limits the rate and not this budget.
+const BUDGET_TIME: Duration = Duration::from_millis(500);
+/// Minimum budget in bytes: enough to start on a fast link, and a third of a second at 50 Mbit/s.
+const BUDGET_MIN: u64 = 2 * 1024 * 1024;
+/// Minimum number of chunks on their way, whatever their size. A large chunk arrives slowly, because its
+/// sender serves others too, and a budget that follows the rate would fall with it. In `netsim scale` with
+/// chunks of 4 MiB, links of 160 Mbit/s and 100 nodes, a release took 1.6 times the lower bound, and 2.4
+/// times without this minimum. For larger chunks, [`BUDGET_MAX`] is the limit.
+const CHUNKS_MIN: u64 = 16;
+/// Maximum budget in bytes, all of which the connections may hold in memory.
+const BUDGET_MAX: u64 = 64 * 1024 * 1024;
+/// Multiple of the budget that all senders together may send without a request. Few of them send at the same time, and a receipt
+/// may wait for other news.
+const CREDIT_FACTOR: u64 = 3;
+/// Interval at which the rate is measured.
+const WINDOW: Duration = Duration::from_millis(500);
+
+/// Incoming data and its limits.
+#[derive(Debug)]
+pub(super) struct FlowControl {
+    window_start: Instant,
+    window_bytes: u64,
+    per_second: u64,
+    asked: u64,
+}
+
+impl FlowControl {
+    pub fn new() -> Self {
+        Self { window_start: Instant::ZERO, window_bytes: 0, per_second: 0, asked: 0 }
+    }
+
+    /// Records that bytes were requested.
+    pub fn asked(&mut self, bytes: u32) {
+        self.asked += u64::from(bytes);
+    }
+
+    /// Records that a request for so many bytes has ended.
+    pub fn ended(&mut self, bytes: u32) {
+        self.asked = self.asked.saturating_sub(u64::from(bytes));
+    }
+
+    /// Records that bytes arrived.
+    pub fn arrived(&mut self, bytes: u32) {
+        self.window_bytes += u64::from(bytes);
+    }
+
+    /// Measures the rate, at most once per window.
+    pub fn measure(&mut self, now: Instant) {
+        let passed = now.since(self.window_start);
+        if passed < WINDOW {
+            return;
+        }
+        let micros = u64::try_from(passed.as_micros()).unwrap_or(u64::MAX);
+        let rate = self.window_bytes.saturating_mul(1_000_000) / micros.max(1);
+        self.per_second = (self.per_second + rate).div_ceil(2).max(rate);
+        (self.window_start, self.window_bytes) = (now, 0);
+    }
+
+    /// Returns the number of bytes that may be on their way to this node.
+    pub fn budget(&self) -> u64 {
+        let bytes = u128::from(self.per_second) * BUDGET_TIME.as_millis() / 1_000;
+        u64::try_from(bytes).unwrap_or(u64::MAX).clamp(BUDGET_MIN, BUDGET_MAX)
+    }
+
+    /// Returns whether so many more bytes may be requested.
+    pub fn may_ask(&self, bytes: u32) -> bool {
+        let least = (u64::from(bytes) * CHUNKS_MIN).min(BUDGET_MAX);
+        let budget = self.budget().max(least);
+        self.asked == 0 || self.asked + u64::from(bytes) <= budget
+    }
+
+    /// Returns the number of bytes that each of `senders` may have on their way without a request.
+    pub fn credit(&self, senders: usize) -> u32 {
+        let each = self.budget() * CREDIT_FACTOR / u64::try_from(senders.max(1)).unwrap_or(1);
+        u32::try_from(each.min(self.budget())).unwrap_or(u32::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_chunks_come_several_at_once_whatever_the_rate() {
+        let chunks_of = |bytes: u32| {
+            let (mut flow_control, mut count) = (FlowControl::new(), 0);
+            while flow_control.may_ask(bytes) {
+                flow_control.asked(bytes);
+                count += 1;
+            }
+            count
+        };
+        assert_eq!([65_536, 4 << 20, 16 << 20].map(chunks_of), [32, 16, 4]);
+    }
+
+    #[test]
+    fn the_budget_follows_the_rate() {
+        let mut flow_control = FlowControl::new();
+        assert_eq!(flow_control.budget(), BUDGET_MIN);
+        flow_control.arrived(50_000_000);
+        flow_control.measure(Instant::from_micros(500_000));
+        assert_eq!(flow_control.budget(), 50_000_000);
+        flow_control.asked(50_000_000);
+        assert!(!flow_control.may_ask(1));
+        flow_control.ended(1);
+        assert!(flow_control.may_ask(1));
+    }
+}

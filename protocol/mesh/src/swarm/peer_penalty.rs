@@ -1,0 +1,110 @@
+//! Penalties for peers that sent a corrupt chunk. Such a peer is not asked for that object for a while, and
+//! longer each further time. No penalty is permanent: a bad link or memory may be repaired, and the peer may
+//! be the only one that has the object. An hour without corrupt chunks clears the record.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::ObjectId;
+use baton_base::backoff::Backoff;
+use baton_base::id::NodeId;
+use baton_base::time::Instant;
+
+/// Durations of the penalties.
+const PENALTY: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(3_600));
+/// Time without corrupt chunks after which the record is cleared.
+const MEMORY: Duration = Duration::from_secs(3_600);
+/// Maximum number of penalties that are remembered.
+const PENALTIES_MAX: usize = 4_096;
+
+#[derive(Clone, Copy, Debug)]
+struct Penalty {
+    until: Instant,
+    /// Whether the penalty is over, so that the node is asked again.
+    over: bool,
+    backoff: Backoff,
+}
+
+/// Penalties by object and node. They remain when the neighbor or the object is removed, as both may come back.
+#[derive(Debug, Default)]
+pub(super) struct PeerPenalty {
+    penalties: BTreeMap<(ObjectId, NodeId), Penalty>,
+}
+
+impl PeerPenalty {
+    /// Starts a penalty after a corrupt chunk from `node`. Ignored during a penalty: that chunk was already on its way.
+    pub fn begin(&mut self, now: Instant, object: ObjectId, node: NodeId) {
+        self.penalties.retain(|_, penalty| !penalty.over || now.since(penalty.until) < MEMORY);
+        let key = (object, node);
+        let known = self.penalties.contains_key(&key);
+        if self.holds(object, node) || (self.penalties.len() >= PENALTIES_MAX && !known) {
+            return;
+        }
+        let mut backoff = self.penalties.get(&key).map_or(PENALTY, |penalty| penalty.backoff);
+        let until = now.after(backoff.fail());
+        self.penalties.insert(key, Penalty { until, over: false, backoff });
+    }
+
+    /// Returns whether `node` is not asked for `object` now.
+    pub fn holds(&self, object: ObjectId, node: NodeId) -> bool {
+        self.penalties.get(&(object, node)).is_some_and(|penalty| !penalty.over)
+    }
+
+    /// Ends the penalties that are over, and returns them.
+    pub fn end(&mut self, now: Instant) -> Vec<(ObjectId, NodeId)> {
+        let is_over = |penalty: &Penalty| !penalty.over && penalty.until <= now;
+        let ended = self.penalties.iter_mut().filter(|(_, penalty)| is_over(penalty));
+        let ended = ended.map(|(&key, penalty)| {
+            penalty.over = true;
+            key
+        });
+        ended.collect()
+    }
+
+    /// Returns the time at which the next penalty is over.
+    pub fn next_end(&self) -> Option<Instant> {
+        self.penalties.values().filter(|penalty| !penalty.over).map(|penalty| penalty.until).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::object;
+    use super::*;
+
+    const NODE: NodeId = NodeId([1; 32]);
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ZERO.after(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn who_sends_rubbish_again_is_left_alone_for_longer() {
+        let mut peer_penalty = PeerPenalty::default();
+        let mut now = 0;
+        for pause in [30, 60, 120, 240, 480, 960, 1_920, 3_600, 3_600] {
+            peer_penalty.begin(at(now), object(), NODE);
+            peer_penalty.begin(at(now + 1), object(), NODE); // was already on its way
+            assert!(peer_penalty.end(at(now + pause - 1)).is_empty());
+            assert!(peer_penalty.holds(object(), NODE));
+            assert_eq!(peer_penalty.next_end(), Some(at(now + pause)));
+            now += pause;
+            assert_eq!(peer_penalty.end(at(now)), [(object(), NODE)]);
+            assert!(!peer_penalty.holds(object(), NODE) && peer_penalty.next_end().is_none());
+        }
+    }
+
+    #[test]
+    fn who_sends_nothing_corrupt_for_an_hour_is_forgiven() {
+        let mut peer_penalty = PeerPenalty::default();
+        let mut pause_at = |now| {
+            peer_penalty.begin(at(now), object(), NODE);
+            let end = peer_penalty.next_end();
+            end.iter().for_each(|end| drop(peer_penalty.end(*end)));
+            end
+        };
+        assert_eq!(pause_at(0), Some(at(30)));
+        assert_eq!(pause_at(30 + 3_599), Some(at(30 + 3_599 + 60)));
+        assert_eq!(pause_at(3_689 + 3_600), Some(at(3_689 + 3_600 + 30)));
+    }
+}

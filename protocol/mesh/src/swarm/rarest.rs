@@ -1,0 +1,262 @@
+//! Tracks which missing chunks can be requested, rarest first.
+//!
+//! Rarest first keeps the pieces in a swarm diverse (Legout et al., "Rarest first and choke algorithms are
+//! enough", IMC 2006). Each change costs O(log chunks); nothing here scans all chunks.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use baton_base::id::NodeId;
+use baton_base::rng::Rng;
+use baton_base::time::Instant;
+
+use super::Bitmap;
+
+/// Transfer state of a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ChunkState {
+    /// The chunk is here.
+    Here,
+    /// No neighbor that counts has the chunk.
+    Nowhere,
+    /// A neighbor promised to send the chunk without a request.
+    Promised,
+    /// The chunk can be requested.
+    Ready,
+    /// The chunk was requested.
+    Asked,
+}
+
+/// Sort key of a missing chunk: copies among the neighbors, a random tie-break, the chunk index.
+type Rank = (u16, u32, u32);
+
+#[derive(Clone, Copy, Debug)]
+struct Chunk {
+    state: ChunkState,
+    copies: u16,
+    tie: u32,
+    /// Whether a promise for the chunk was not kept in time. No second promise is waited for.
+    let_down: bool,
+}
+
+/// Promise to send a chunk without a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ChunkPromise {
+    /// Node that made the promise.
+    pub by: NodeId,
+    /// Time of the promise.
+    pub at: Instant,
+}
+
+/// The missing chunks of one object.
+#[derive(Debug)]
+pub(super) struct Rarest {
+    chunks: Vec<Chunk>,
+    ready: BTreeSet<Rank>,
+    promises: BTreeMap<u32, ChunkPromise>,
+    /// Promises by age. Entries that are no longer in `promises` are skipped.
+    oldest: VecDeque<(Instant, u32)>,
+    /// Nodes whose promises are late, for chunks that have not been requested yet.
+    late: BTreeMap<u32, NodeId>,
+}
+
+impl Rarest {
+    pub fn new(have: &Bitmap, rng: &mut Rng) -> Self {
+        let chunk = |index| Chunk {
+            state: if have.contains(index) { ChunkState::Here } else { ChunkState::Nowhere },
+            copies: 0,
+            tie: u32::try_from(rng.below(1 << 32)).unwrap_or(0),
+            let_down: false,
+        };
+        let chunks = (0..have.len()).map(chunk).collect();
+        let (ready, promises) = (BTreeSet::new(), BTreeMap::new());
+        Self { chunks, ready, promises, oldest: VecDeque::new(), late: BTreeMap::new() }
+    }
+
+    /// Adds a copy of the chunk at a trusted neighbor.
+    pub fn add_copy(&mut self, index: u32) {
+        self.change_copies(index, 1);
+    }
+
+    /// Removes a copy of the chunk at a trusted neighbor.
+    pub fn remove_copy(&mut self, index: u32) {
+        self.change_copies(index, -1);
+    }
+
+    fn change_copies(&mut self, index: u32, by: i16) {
+        let Some(chunk) = self.chunks.get_mut(index as usize) else { return };
+        let before = (chunk.copies, chunk.tie, index);
+        chunk.copies = chunk.copies.saturating_add_signed(by);
+        match chunk.state {
+            ChunkState::Nowhere | ChunkState::Ready => {
+                self.ready.remove(&before);
+                self.settle(index);
+            }
+            ChunkState::Here | ChunkState::Promised | ChunkState::Asked => {}
+        }
+    }
+
+    /// Sets the state of a chunk that is neither promised nor requested, according to its copies.
+    fn settle(&mut self, index: u32) {
+        let Some(chunk) = self.chunks.get_mut(index as usize) else { return };
+        chunk.state = if chunk.copies == 0 { ChunkState::Nowhere } else { ChunkState::Ready };
+        if chunk.state == ChunkState::Ready {
+            self.ready.insert((chunk.copies, chunk.tie, index));
+        }
+    }
+
+    fn leave_ready(&mut self, index: u32, state: ChunkState) {
+        let Some(chunk) = self.chunks.get_mut(index as usize) else { return };
+        self.ready.remove(&(chunk.copies, chunk.tie, index));
+        chunk.state = state;
+    }
+
+    fn state(&self, index: u32) -> Option<ChunkState> {
+        self.chunks.get(index as usize).map(|chunk| chunk.state)
+    }
+
+    /// Waits for a promised chunk instead of requesting it, unless an earlier promise for it was broken.
+    pub fn promise(&mut self, index: u32, by: NodeId, at: Instant) {
+        let Some(chunk) = self.chunks.get(index as usize) else { return };
+        if chunk.let_down || !matches!(chunk.state, ChunkState::Nowhere | ChunkState::Ready) {
+            return;
+        }
+        self.leave_ready(index, ChunkState::Promised);
+        self.promises.insert(index, ChunkPromise { by, at });
+        self.oldest.push_back((at, index));
+    }
+
+    /// Drops the promises made before `since`, so that their chunks can be requested.
+    pub fn lapse(&mut self, since: Instant) {
+        while let Some(&(at, index)) = self.oldest.front().filter(|(at, _)| *at < since) {
+            self.oldest.pop_front();
+            if let Some(promise) = self.promises.get(&index).filter(|promise| promise.at == at) {
+                self.late.insert(index, promise.by);
+                self.drop_promise(index, true);
+            }
+        }
+    }
+
+    /// Returns the time of the oldest promise.
+    pub fn oldest_promise(&self) -> Option<Instant> {
+        self.oldest.front().map(|&(at, _)| at)
+    }
+
+    /// Drops the promises of a peer that is gone, so that other peers can promise the same chunks.
+    pub fn drop_promises_of(&mut self, node: NodeId) {
+        let broken = self.promises.iter().filter(|(_, promise)| promise.by == node);
+        for index in broken.map(|(&index, _)| index).collect::<Vec<_>>() {
+            self.drop_promise(index, false);
+        }
+    }
+
+    /// Returns whether a promise of `node` is waited for.
+    pub fn has_promise_of(&self, node: NodeId) -> bool {
+        self.promises.values().any(|promise| promise.by == node)
+    }
+
+    fn drop_promise(&mut self, index: u32, let_down: bool) {
+        self.promises.remove(&index);
+        if let Some(chunk) = self.chunks.get_mut(index as usize) {
+            chunk.let_down |= let_down;
+        }
+        self.settle(index);
+    }
+
+    /// Records that the chunk was requested. Returns the node whose late promise that replaces, if any.
+    pub fn asked(&mut self, index: u32) -> Option<NodeId> {
+        self.leave_ready(index, ChunkState::Asked);
+        self.late.remove(&index)
+    }
+
+    /// Records that no request for the chunk is left and that it has not arrived.
+    pub fn give_back(&mut self, index: u32) {
+        if self.state(index) == Some(ChunkState::Asked) {
+            self.settle(index);
+        }
+    }
+
+    /// Records that the chunk is here. Returns the promise that was waited for, if any.
+    pub fn got(&mut self, index: u32) -> Option<ChunkPromise> {
+        self.leave_ready(index, ChunkState::Here);
+        self.late.remove(&index);
+        self.promises.remove(&index)
+    }
+
+    /// Returns whether there is no chunk that can be requested.
+    pub fn nothing_ready(&self) -> bool {
+        self.ready.is_empty()
+    }
+
+    /// Returns up to `count` chunks that can be requested: half of them the rarest, half from a random
+    /// position on. Without the second half, rare chunks whose few holders are busy would hold up all others.
+    pub fn candidates(&self, count: usize, rng: &mut Rng) -> Vec<u32> {
+        let rarest = self.ready.iter().take(count / 2);
+        let mut found: Vec<u32> = rarest.map(|rank| rank.2).collect();
+        if self.ready.len() <= found.len() {
+            return found;
+        }
+        let last = self.ready.last().map_or(0, |rank| rank.0);
+        let tie = u32::try_from(rng.below(1 << 32)).unwrap_or(0);
+        let copies = u16::try_from(rng.below(u64::from(last) + 1)).unwrap_or(0);
+        let others = self.ready.range((copies, tie, 0)..).take(count / 2).map(|rank| rank.2);
+        found.extend(others);
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BY: NodeId = NodeId([1; 32]);
+
+    fn rarest(len: u32) -> Rarest {
+        Rarest::new(&Bitmap::empty(len), &mut Rng::new(1))
+    }
+
+    fn first(rarest: &Rarest) -> Option<u32> {
+        rarest.candidates(2, &mut Rng::new(1)).first().copied()
+    }
+
+    #[test]
+    fn the_rarest_goes_first_and_what_nobody_has_never() {
+        let mut chunks = rarest(4);
+        for index in [0, 0, 1, 2, 2, 2] {
+            chunks.add_copy(index);
+        }
+        assert_eq!(first(&chunks), Some(1));
+        chunks.asked(1);
+        assert_eq!(first(&chunks), Some(0));
+        chunks.remove_copy(1);
+        chunks.give_back(1);
+        assert_eq!(first(&chunks), Some(0), "1 has no copy any more");
+        chunks.got(0);
+        chunks.got(2);
+        assert!(chunks.nothing_ready());
+    }
+
+    #[test]
+    fn a_promise_is_waited_for_once() {
+        let mut chunks = rarest(1);
+        chunks.promise(0, BY, Instant::from_micros(5));
+        chunks.add_copy(0);
+        assert!(chunks.nothing_ready());
+        chunks.lapse(Instant::from_micros(5));
+        assert!(chunks.nothing_ready());
+        chunks.lapse(Instant::from_micros(6));
+        assert_eq!(first(&chunks), Some(0));
+        chunks.promise(0, BY, Instant::from_micros(7));
+        assert_eq!(first(&chunks), Some(0), "one that promised in vain is not believed again");
+    }
+
+    #[test]
+    fn a_promise_ends_with_the_one_who_made_it() {
+        let mut chunks = rarest(1);
+        chunks.promise(0, BY, Instant::ZERO);
+        chunks.drop_promises_of(BY);
+        assert!(chunks.nothing_ready(), "it went with its only copy");
+        chunks.promise(0, NodeId([2; 32]), Instant::ZERO);
+        chunks.add_copy(0);
+        assert!(chunks.nothing_ready(), "another's promise counts");
+    }
+}

@@ -1,0 +1,12 @@
+//! Tests of the swarm: scenarios on a simulated network, and unit tests.
+
+mod cases;
+mod network;
+mod scenarios;
+
+use super::{ObjectId, Part};
+use baton_base::id::ReleaseId;
+
+pub(super) fn object() -> ObjectId {
+    ObjectId { release: ReleaseId([7; 32]), part: Part::Content }
+}

@@ -1,0 +1,160 @@
+//! Uploads in progress from this node.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::ObjectId;
+use super::neighbor::blend;
+use baton_base::id::NodeId;
+use baton_base::time::Instant;
+
+/// Maximum number of simultaneous uploads: enough that receivers of unequal speed keep the uplink full, few
+/// enough that a chunk soon arrives and can be passed on. In the simulated network of this module's tests (20
+/// receivers, 512 chunks), 8 take 1.14 to 1.17 times the lower bound, 12 take 1.10, 16 take 1.11.
+pub(super) const UPLOADS_MAX: u32 = 12;
+/// Maximum number of simultaneous uploads before any has ended. Nothing else uses the uplink yet, so a few
+/// fill it and the first chunks arrive sooner. The limit grows by one for every two uploads that end.
+const UPLOADS_FIRST: u32 = 2;
+/// Maximum number of simultaneous uploads including crawling ones, which do not use the uplink.
+const UPLOADS_HARD_MAX: u32 = 32;
+/// An upload is crawling once it has taken this many times the typical duration.
+const CRAWLS_AT: u32 = 4;
+/// Minimum duration of a crawling upload.
+const CRAWLS_MIN: Duration = Duration::from_millis(200);
+/// Assumed duration of an upload before any has ended.
+const TYPICAL_FIRST: Duration = Duration::from_millis(500);
+
+/// Parts into which the slot of an upload is divided. The limits above count whole slots.
+pub(super) const SLOT_PARTS: u32 = 16;
+/// Bytes of a small chunk that take one part. Twelve files of 4 KiB at a time would leave a fast link idle, and let each thread on
+/// their way wake for a few of them.
+const PART_BYTES: u32 = 4 * 1024;
+/// Size from which a chunk takes a whole slot. Only the last chunk of a file is smaller.
+const WHOLE_FROM_BYTES: u32 = 16 * 1024;
+
+/// Returns the parts of a slot that the upload of a chunk takes.
+pub(super) fn parts_of(bytes: u32) -> u32 {
+    if bytes < WHOLE_FROM_BYTES { bytes.div_ceil(PART_BYTES).max(1) } else { SLOT_PARTS }
+}
+
+/// Receiver, object and chunk index of an upload.
+pub(super) type UploadKey = (NodeId, ObjectId, u32);
+
+/// Uploads in progress.
+#[derive(Debug)]
+pub(super) struct Uploads {
+    /// Start of each upload, and the parts that it takes.
+    running: BTreeMap<UploadKey, (Instant, u32)>,
+    /// Sum of these parts.
+    parts: u32,
+    /// Parts by their start. Each event asks for the crawling ones, among hundreds of small files.
+    by_start: BTreeMap<Instant, u32>,
+    typical: Duration,
+    ended: u32,
+}
+
+impl Uploads {
+    pub fn new() -> Self {
+        Self {
+            running: BTreeMap::new(),
+            parts: 0,
+            by_start: BTreeMap::new(),
+            typical: TYPICAL_FIRST,
+            ended: 0,
+        }
+    }
+
+    /// Returns whether another upload may start.
+    pub fn has_slot(&self, now: Instant) -> bool {
+        let limit = UPLOADS_MAX.min(UPLOADS_FIRST + self.ended / 2) * SLOT_PARTS;
+        if self.parts < limit {
+            return true;
+        }
+        let crawls = (self.typical * CRAWLS_AT).max(CRAWLS_MIN);
+        let crawling = self.by_start.iter().take_while(|(began, _)| now.since(**began) >= crawls);
+        let brisk = self.parts - crawling.map(|(_, parts)| parts).sum::<u32>();
+        brisk < limit && self.parts < UPLOADS_HARD_MAX * SLOT_PARTS
+    }
+
+    pub fn start(&mut self, now: Instant, key: UploadKey, parts: u32) {
+        self.running.insert(key, (now, parts));
+        self.parts += parts;
+        *self.by_start.entry(now).or_default() += parts;
+    }
+
+    pub fn contains(&self, key: &UploadKey) -> bool {
+        self.running.contains_key(key)
+    }
+
+    /// Removes an upload, sent or not. Returns its parts if it was in progress.
+    pub fn end(&mut self, key: &UploadKey) -> Option<u32> {
+        self.remove(key).map(|(_, parts)| parts)
+    }
+
+    /// Removes an upload that was sent, and records its duration. Returns its parts if it was in progress.
+    pub fn finish(&mut self, now: Instant, key: &UploadKey) -> Option<u32> {
+        let (began, parts) = self.remove(key)?;
+        self.typical = blend(self.typical, now.since(began));
+        Some(parts)
+    }
+
+    fn remove(&mut self, key: &UploadKey) -> Option<(Instant, u32)> {
+        let (began, parts) = self.running.remove(key)?;
+        self.parts -= parts;
+        if let Some(left @ 1..) = self.by_start.remove(&began).map(|all| all - parts) {
+            self.by_start.insert(began, left);
+        }
+        self.ended = self.ended.saturating_add(1);
+        Some((began, parts))
+    }
+
+    /// Returns the uploads that satisfy `wanted`.
+    pub fn matching(&self, wanted: impl Fn(&UploadKey) -> bool) -> Vec<UploadKey> {
+        self.running.keys().filter(|key| wanted(key)).copied().collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
+    /// Returns the parts of slots that are taken.
+    pub fn parts(&self) -> u32 {
+        self.parts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uploads_that_crawl_leave_room_for_others_up_to_a_bound() {
+        let object = super::super::tests::object();
+        let mut uploads = Uploads::new();
+        let mut now = Instant::ZERO;
+        let mut started = 0;
+        for _ in 0..20 {
+            while uploads.has_slot(now) {
+                uploads.start(now, (NodeId([0; 32]), object, started), SLOT_PARTS);
+                started += 1;
+            }
+            now = now.after(TYPICAL_FIRST * CRAWLS_AT);
+        }
+        assert_eq!(started, 32);
+        assert!(uploads.end(&(NodeId([0; 32]), object, 0)).is_some() && !uploads.is_empty());
+    }
+
+    #[test]
+    fn small_files_share_a_slot() {
+        let at_once = |bytes| {
+            let (mut uploads, mut started) = (Uploads::new(), 0);
+            while uploads.has_slot(Instant::ZERO) {
+                let key = (NodeId([0; 32]), super::super::tests::object(), started);
+                uploads.start(Instant::ZERO, key, parts_of(bytes));
+                started += 1;
+            }
+            started
+        };
+        assert_eq!([1, 4096, 8000, 16_384, 1 << 20].map(at_once), [32, 32, 16, 2, 2]);
+    }
+}

@@ -1,0 +1,202 @@
+//! Record of what went into a build, and the choice between an earlier build and a new one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::origin::Origin;
+use baton_base::id::{ChunkHash, GroupName, KeyId, ReleaseId, Sequence, ServiceName, Version};
+
+/// Text between a version and the number of its build, from the second one on.
+const SUFFIX: &str = "-build";
+
+/// Inputs of a build. The header of its release has them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BuildRecord {
+    /// Hash of the files before the build. `baton.toml` is one of them, and has the command.
+    pub sources: ChunkHash,
+    /// Group whose variables the build got.
+    pub group: GroupName,
+    /// Each of these variables, with the public key of the change that has set it. That key is random, so unlike a hash it allows
+    /// no guess of the value.
+    pub variables: BTreeMap<String, KeyId>,
+    /// Exact version of each tool of `[runtime]`.
+    #[serde(default)]
+    pub runtimes: BTreeMap<String, String>,
+}
+
+/// Release, as a build for one group sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EarlierBuild {
+    /// Id of the release.
+    pub id: ReleaseId,
+    /// Service of the release.
+    pub service: ServiceName,
+    /// Version of the release.
+    pub version: Version,
+    /// Place of the release among those of its service.
+    pub sequence: Sequence,
+    /// Commit of the release, if known.
+    pub origin: Option<Origin>,
+    /// Hash of its sources; `None` if it was not built on a server, or below the fifth level.
+    pub sources: Option<ChunkHash>,
+    /// Variables that a build for the group would not get as this one did, or for which nobody here can tell.
+    pub other_values: BTreeSet<String>,
+    /// Whether the key that has signed it was revoked. Its files are then of no use, and its version stays taken.
+    #[serde(default)]
+    pub is_revoked: bool,
+}
+
+/// Build that a person asks for.
+#[derive(Clone, Copy, Debug)]
+pub struct Wish<'a> {
+    /// Service of the release.
+    pub service: &'a ServiceName,
+    /// Version, if a person or a commit has named one.
+    pub version: Option<&'a Version>,
+    /// Commit of the files, if known.
+    pub origin: Option<&'a Origin>,
+    /// Hash of the files.
+    pub sources: ChunkHash,
+    /// Whether no earlier build may stand in for this one.
+    pub is_clean: bool,
+}
+
+/// Answer to a [`Wish`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Choice<'a> {
+    /// Everything that went into this release is the same.
+    Reuse(&'a EarlierBuild),
+    /// The files are built under the version of the wish.
+    First,
+    /// The files are built under this version, because that release has the wished one, and other inputs.
+    Again(Version, &'a EarlierBuild),
+    /// The version belongs to this release of other files, or has no room for a suffix.
+    Taken(&'a EarlierBuild),
+}
+
+/// Returns 1 if `version` is `first`, and else the number of the further build of `first` that it names.
+pub fn number_of(version: &str, first: &str) -> Option<u32> {
+    match version.strip_prefix(first)? {
+        "" => Some(1),
+        rest => rest.strip_prefix(SUFFIX)?.parse().ok(),
+    }
+}
+
+impl Wish<'_> {
+    /// Chooses among the releases that the mesh and this server have.
+    pub fn choose<'a>(&self, all: &'a [EarlierBuild]) -> Choice<'a> {
+        let own = all.iter().filter(|it| it.service == *self.service);
+        let Some(version) = self.version else {
+            // A group that has gone on would refuse an older release.
+            let newest = own.max_by_key(|it| it.sequence);
+            return newest
+                .filter(|it| it.sources.is_some() && self.is_met_by(it))
+                .map_or(Choice::First, Choice::Reuse);
+        };
+        let numbered =
+            own.filter_map(|it| Some((number_of(it.version.as_str(), version.as_str())?, it)));
+        let builds = BTreeMap::from_iter(numbered);
+        if let Some(same) = builds.values().rev().find(|it| self.is_met_by(it)) {
+            return Choice::Reuse(same);
+        }
+        let Some((number, last)) = builds.last_key_value() else { return Choice::First };
+        let is_ours =
+            |it: &&EarlierBuild| it.sources == Some(self.sources) || self.has_commit_of(it);
+        match format!("{version}{SUFFIX}{}", number.saturating_add(1)).parse() {
+            Ok(next) if builds.values().any(is_ours) => Choice::Again(next, last),
+            _ => builds.get(&1).map_or(Choice::First, |first| Choice::Taken(first)),
+        }
+    }
+
+    fn is_met_by(&self, earlier: &EarlierBuild) -> bool {
+        !self.is_clean
+            && !earlier.is_revoked
+            && earlier.other_values.is_empty()
+            && earlier.sources.map_or_else(|| self.has_commit_of(earlier), |it| it == self.sources)
+    }
+
+    fn has_commit_of(&self, earlier: &EarlierBuild) -> bool {
+        let both = self.origin.zip(earlier.origin.as_ref());
+        both.is_some_and(|(own, theirs)| {
+            !own.is_modified && !theirs.is_modified && own.commit == theirs.commit
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn origin(commit: &str) -> Origin {
+        Origin {
+            repository: None,
+            commit: commit.to_owned(),
+            author: String::new(),
+            is_modified: false,
+        }
+    }
+
+    fn earlier(version: &str, sources: Option<u8>, other_values: &[&str]) -> EarlierBuild {
+        EarlierBuild {
+            id: ReleaseId([0; 32]),
+            service: "shop".parse().unwrap(),
+            version: version.parse().unwrap(),
+            is_revoked: false,
+            sequence: Sequence(version.len() as u64),
+            origin: Some(origin("a")),
+            sources: sources.map(|it| ChunkHash([it; 32])),
+            other_values: other_values.iter().map(|it| (*it).to_owned()).collect(),
+        }
+    }
+
+    fn chosen(version: Option<&str>, commit: &str, all: &[EarlierBuild]) -> String {
+        let (service, version) = ("shop".parse().unwrap(), version.map(|it| it.parse().unwrap()));
+        let wish = Wish {
+            service: &service,
+            version: version.as_ref(),
+            origin: Some(&origin(commit)),
+            sources: ChunkHash([1; 32]),
+            is_clean: false,
+        };
+        match wish.choose(all) {
+            Choice::Reuse(it) => format!("reuse {}", it.version),
+            Choice::First => "first".to_owned(),
+            Choice::Again(version, _) => format!("build {version}"),
+            Choice::Taken(_) => "taken".to_owned(),
+        }
+    }
+
+    #[test]
+    fn further_builds_of_a_version_get_suffixes_and_each_can_be_reused() {
+        let mut all = vec![earlier("v1", Some(1), &["API"])];
+        assert_eq!(chosen(Some("v1"), "a", &all), "build v1-build2");
+        all.push(earlier("v1-build2", Some(2), &[]));
+        assert_eq!(chosen(Some("v1"), "a", &all), "build v1-build3");
+        all.push(earlier("v1-build3", Some(1), &[]));
+        assert_eq!(chosen(Some("v1"), "b", &all), "reuse v1-build3", "the commit does not count");
+        assert_eq!(chosen(Some("v2"), "a", &all), "first");
+    }
+
+    #[test]
+    fn a_version_of_other_files_is_refused() {
+        assert_eq!(chosen(Some("v1"), "b", &[earlier("v1", Some(2), &[])]), "taken");
+        let longest = "v".repeat(baton_base::limits::NAME_BYTES_MAX);
+        assert_eq!(chosen(Some(&longest), "a", &[earlier(&longest, Some(1), &["API"])]), "taken");
+    }
+
+    #[test]
+    fn a_release_without_a_record_is_reused_only_by_its_commit_and_without_variables() {
+        assert_eq!(chosen(Some("v1"), "a", &[earlier("v1", None, &[])]), "reuse v1");
+        assert_eq!(chosen(Some("v1"), "a", &[earlier("v1", None, &["API"])]), "build v1-build2");
+        assert_eq!(chosen(Some("v1"), "b", &[earlier("v1", None, &[])]), "taken");
+    }
+
+    #[test]
+    fn without_a_version_only_the_newest_release_is_reused() {
+        let (same, other) = (earlier("t1", Some(1), &[]), earlier("t22", Some(2), &[]));
+        assert_eq!(chosen(None, "a", core::slice::from_ref(&same)), "reuse t1");
+        assert_eq!(chosen(None, "a", &[same, other]), "first");
+    }
+}

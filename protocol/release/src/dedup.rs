@@ -1,0 +1,121 @@
+//! Deduplication: finds the places of a chunk in its own release, and in others on the same disk.
+
+use std::collections::BTreeMap;
+
+use crate::manifest::{Manifest, ManifestEntry};
+use baton_base::id::ChunkHash;
+use baton_mesh::chunk::ChunkRef;
+
+/// Position of a chunk in a release's tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ChunkPlace {
+    /// Index of the file in [`Manifest::entries`].
+    pub entry: usize,
+    /// Offset of the chunk in the file, in bytes.
+    pub offset: u64,
+}
+
+/// Returns the chunks of a new release that `other` has too, each with its first place there. `indexes` are the
+/// [`chunk_indexes`](Manifest::chunk_indexes) of the new release.
+pub fn shared(indexes: &BTreeMap<ChunkHash, u32>, other: &Manifest) -> Vec<(u32, ChunkPlace)> {
+    let mut shared = BTreeMap::new();
+    for (place, chunk) in places(other) {
+        if let Some(index) = indexes.get(&chunk.hash) {
+            shared.entry(*index).or_insert(place);
+        }
+    }
+    shared.into_iter().collect()
+}
+
+/// Returns, for each chunk of these entries, its index among the distinct hashes in the order of their first occurrence.
+pub(super) fn distinct_indexes(entries: &[ManifestEntry]) -> Vec<usize> {
+    // Sorting by a number takes a fraction of the time of a map of whole hashes.
+    let prefix = |hash: &ChunkHash| hash.0.first_chunk().map(|bytes| u64::from_ne_bytes(*bytes));
+    let chunks = entries.iter().flat_map(|entry| entry.kind.chunks()).enumerate();
+    let mut sorted = Vec::from_iter(
+        chunks.map(|(at, chunk)| (prefix(&chunk.hash).unwrap_or(0), &chunk.hash, at)),
+    );
+    sorted.sort_unstable();
+    let mut repeated = BTreeMap::new();
+    for equal in sorted.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)) {
+        if let [(.., first), later @ ..] = equal {
+            repeated.extend(later.iter().map(|(.., at)| (*at, *first)));
+        }
+    }
+    let (mut indexes, mut distinct) = (Vec::with_capacity(sorted.len()), 0);
+    for at in 0..sorted.len() {
+        let earlier = repeated.get(&at).and_then(|first| indexes.get(*first)).copied();
+        indexes.push(earlier.unwrap_or(distinct));
+        distinct += usize::from(earlier.is_none());
+    }
+    indexes
+}
+
+/// Iterates over all chunks of a release and their positions.
+pub(super) fn places(manifest: &Manifest) -> impl Iterator<Item = (ChunkPlace, ChunkRef)> {
+    manifest.entries().iter().enumerate().flat_map(|(entry, it)| {
+        offsets(it.kind.chunks()).map(move |(offset, chunk)| (ChunkPlace { entry, offset }, chunk))
+    })
+}
+
+/// Iterates over the chunks of one file and their offsets.
+pub fn offsets(chunks: &[ChunkRef]) -> impl Iterator<Item = (u64, ChunkRef)> {
+    chunks.iter().scan(0, |end, chunk| {
+        let offset = *end;
+        *end += u64::from(chunk.len);
+        Some((offset, *chunk))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::manifest::EntryKind;
+    use baton_mesh::chunker::Params;
+    use proptest::prelude::*;
+
+    /// Returns the chunk that stands for a letter. Later letters have longer chunks.
+    fn bytes_of(letter: u8) -> Vec<u8> {
+        vec![letter; usize::from(letter - b'a') + 1]
+    }
+
+    fn manifest(files: &[String]) -> Manifest {
+        let entry = |(i, text): (usize, &String)| {
+            let chunks: Vec<_> = text.bytes().map(|b| ChunkRef::of(&bytes_of(b))).collect();
+            let size = chunks.iter().map(|chunk| u64::from(chunk.len)).sum();
+            let path = format!("f{i}").parse().unwrap();
+            ManifestEntry { path, kind: EntryKind::File { mode: 0o644, size, chunks } }
+        };
+        Manifest::new(Params::SMALL, None, files.iter().enumerate().map(entry).collect()).unwrap()
+    }
+
+    fn contents(files: &[String]) -> Vec<Vec<u8>> {
+        files.iter().map(|text| text.bytes().flat_map(bytes_of).collect()).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn a_tree_put_together_from_another_and_the_mesh_is_the_tree(
+            new in prop::collection::vec("[a-h]{0,6}", 0..5),
+            old in prop::collection::vec("[a-h]{0,6}", 0..5),
+        ) {
+            let (wanted, on_disk, new_manifest) = (contents(&new), contents(&old), manifest(&new));
+            let shared: BTreeMap<_, _> = shared(&new_manifest.chunk_indexes(), &manifest(&old)).into_iter().collect();
+            let mut tree: Vec<_> = wanted.iter().map(|file| vec![0; file.len()]).collect();
+            for ((index, chunk), places) in (0..).zip(new_manifest.unique_chunks()).zip(new_manifest.places()) {
+                let len = chunk.len as usize;
+                let bytes = match shared.get(&index) {
+                    Some(place) => on_disk[place.entry][place.offset as usize..][..len].to_vec(),
+                    None => bytes_of(b'a' + len as u8 - 1),
+                };
+                prop_assert!(chunk.matches(&bytes));
+                let is_known = old.iter().any(|text| text.contains(char::from(bytes[0])));
+                prop_assert_eq!(shared.contains_key(&index), is_known);
+                for place in places {
+                    tree[place.entry][place.offset as usize..][..len].copy_from_slice(&bytes);
+                }
+            }
+            prop_assert_eq!(tree, wanted);
+        }
+    }
+}

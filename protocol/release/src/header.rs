@@ -1,0 +1,186 @@
+//! Header of a release: small, signed, and the only part of a release that gossip carries.
+
+use serde::{Deserialize, Serialize};
+
+use crate::build::BuildRecord;
+use crate::first_format::FirstHeader;
+use crate::origin::Origin;
+use baton_base::codec::or_first;
+use baton_base::codec::{self, DecodeError, Field};
+use baton_base::id::{Sequence, ServiceName, Version};
+use baton_base::limits::{
+    JOBS_MAX, MANIFEST_BYTES_MAX, MANIFEST_PIECE_BYTES_MAX, MANIFEST_PIECES_MAX,
+    SCHEDULE_BYTES_MAX, TASKS_MAX, VARIABLE_NAME_BYTES_MAX, VARIABLES_MAX,
+};
+use baton_base::time::UnixTime;
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::trust::credential::Signer;
+use baton_spec::intended::{INTENDED_MAX, Intended};
+use baton_spec::job::JobTitle;
+use baton_spec::runtime;
+use baton_spec::site;
+use baton_spec::task::TaskTitle;
+
+/// Description of a release, available before any of its files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Header {
+    /// Service that the release belongs to.
+    pub service: ServiceName,
+    /// Version chosen by people. Each version of a service belongs to one release forever.
+    pub version: Version,
+    /// Position among the releases of the service.
+    pub sequence: Sequence,
+    /// Time after which no rollout forward to it can be created.
+    pub expires: Option<UnixTime>,
+    /// Chunks whose bytes, joined, form the manifest's frame.
+    pub manifest: Vec<ChunkRef>,
+    /// Bytes of all files.
+    pub size_bytes: u64,
+    /// Number of files.
+    pub files: u64,
+    /// Path of the service's readiness probe, if that is a plain HTTP probe. Nodes without the release also need it, to
+    /// configure a balancer.
+    pub ready_path: Option<String>,
+    /// Whether the release has static files that servers on other releases must serve, too.
+    pub has_assets: bool,
+    /// Tasks of the release, in order. The log needs them, and not every voter has the release.
+    pub tasks: Vec<TaskTitle>,
+    /// Commit from which the release was made, if known.
+    pub origin: Option<Origin>,
+    /// Scheduled jobs of the release. The leader needs them, too.
+    #[serde(with = "Field::<4>")]
+    pub jobs: Vec<JobTitle>,
+    /// Whether the release is probed by gRPC, so that a balancer must speak HTTP/2 to it.
+    #[serde(with = "Field::<4>")]
+    pub is_grpc: bool,
+    /// Inputs of the build, if a server has built the release.
+    #[serde(with = "Field::<5>")]
+    pub build: Option<BuildRecord>,
+    /// Paths that the site of the release closes. They stay closed after a rollback, also on a server that has never had the release.
+    #[serde(with = "Field::<6>")]
+    pub closed: Vec<String>,
+    /// Answers that are no failures. The leader needs them.
+    #[serde(with = "Field::<6>")]
+    pub intended: Intended,
+    /// Whether a worker runs on only one server of the group, which the leader chooses.
+    #[serde(with = "Field::<6>")]
+    pub has_once: bool,
+}
+
+/// Why a header is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum HeaderError {
+    /// The bytes are not a header.
+    #[error("the header cannot be read: {0}")]
+    Decode(#[from] DecodeError),
+    /// The header names no piece of a manifest, or too many.
+    #[error("the header names {0} pieces of a manifest: 1 to {MANIFEST_PIECES_MAX} are allowed")]
+    Pieces(usize),
+    /// A piece of the manifest is empty or too large.
+    #[error("the header names a piece of {0} bytes: 1 to {MANIFEST_PIECE_BYTES_MAX} are allowed")]
+    PieceLen(u32),
+    /// The manifest is too large.
+    #[error("the header names a manifest of {0} bytes: at most {MANIFEST_BYTES_MAX} are allowed")]
+    ManifestLen(u64),
+    /// The release has too many tasks.
+    #[error("the header names {0} tasks: at most {TASKS_MAX} are allowed")]
+    Tasks(usize),
+    /// The release has too many jobs, or a schedule is too long.
+    #[error(
+        "a release has at most {JOBS_MAX} jobs, with schedules of up to {SCHEDULE_BYTES_MAX} bytes"
+    )]
+    Jobs,
+    /// The record of the build has too many variables, or a name is too long.
+    #[error(
+        "a build has at most {VARIABLES_MAX} variables, with names of up to {VARIABLE_NAME_BYTES_MAX} bytes"
+    )]
+    Build,
+    /// The intended answers are too many, or too long.
+    #[error("a release has at most {INTENDED_MAX} intended answers, each of one short line")]
+    Intended,
+    /// The closed paths are too many, or one is no path.
+    #[error(transparent)]
+    Closed(#[from] site::RuleError),
+}
+
+/// Largest lead of a clock that signs releases, in seconds. Machines outside of the mesh number releases by their clocks.
+const CLOCK_LEAD_MAX: u64 = 24 * 60 * 60;
+
+impl Header {
+    /// Returns whether the sequence number is higher than any correct clock gives.
+    pub fn is_from_future(&self, now: UnixTime) -> bool {
+        self.sequence.0 > now.0.saturating_add(CLOCK_LEAD_MAX)
+    }
+
+    /// Returns the bytes of the manifest's frame.
+    pub fn manifest_len(&self) -> u64 {
+        self.manifest.iter().map(|piece| u64::from(piece.len)).sum()
+    }
+
+    /// Checks whether the manifest is small enough to be fetched.
+    ///
+    /// # Errors
+    /// The manifest has no pieces, too many, or pieces of a wrong size.
+    pub fn check(&self) -> Result<(), HeaderError> {
+        if !(1..=MANIFEST_PIECES_MAX).contains(&self.manifest.len()) {
+            return Err(HeaderError::Pieces(self.manifest.len()));
+        }
+        if self.tasks.len() > TASKS_MAX {
+            return Err(HeaderError::Tasks(self.tasks.len()));
+        }
+        if self.jobs.len() > JOBS_MAX || self.jobs.iter().any(|job| job.schedule.is_too_long()) {
+            return Err(HeaderError::Jobs);
+        }
+        let names = || self.build.iter().flat_map(|build| build.variables.keys());
+        if names().count() > VARIABLES_MAX || names().any(|it| it.len() > VARIABLE_NAME_BYTES_MAX) {
+            return Err(HeaderError::Build);
+        }
+        let runtimes = || self.build.iter().flat_map(|build| &build.runtimes);
+        let is_word = |(name, version): (&String, &String)| {
+            runtime::is_package(name) && runtime::is_package(version)
+        };
+        if runtimes().count() > runtime::KEYS.len() || !runtimes().all(is_word) {
+            return Err(HeaderError::Build);
+        }
+        if !self.intended.is_bounded() {
+            return Err(HeaderError::Intended);
+        }
+        site::check_closed(&self.closed)?;
+        let allowed = 1..=MANIFEST_PIECE_BYTES_MAX;
+        match self.manifest.iter().find(|piece| !allowed.contains(&(piece.len as usize))) {
+            Some(piece) => Err(HeaderError::PieceLen(piece.len)),
+            None if self.manifest_len() > MANIFEST_BYTES_MAX as u64 => {
+                Err(HeaderError::ManifestLen(self.manifest_len()))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// Reading of a [`SignedHeader`], which the mesh carries as bytes.
+pub trait ReadHeader {
+    /// Decodes the header without checking the signatures: see [`crate::trust::release`].
+    ///
+    /// # Errors
+    /// The bytes are not a header.
+    fn header(&self) -> Result<Header, DecodeError>;
+}
+
+impl ReadHeader for SignedHeader {
+    fn header(&self) -> Result<Header, DecodeError> {
+        or_first::<FirstHeader, _>(codec::decode_raised(&self.bytes), &self.bytes)
+    }
+}
+
+/// Signing of a [`Header`].
+pub trait SignHeader {
+    /// Returns the signed form of `header`.
+    fn sign(&self, header: &Header) -> SignedHeader;
+}
+
+impl SignHeader for Signer {
+    fn sign(&self, header: &Header) -> SignedHeader {
+        self.sign_frame(codec::encode(header))
+    }
+}

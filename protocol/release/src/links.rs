@@ -1,0 +1,70 @@
+//! Check of symbolic links. Links are followed as the kernel would, through the other links of the tree, because two
+//! links that look harmless can lead out of the tree together.
+
+use crate::manifest::{EntryKind, ManifestEntry, ManifestError, find};
+use baton_base::limits::PATH_BYTES_MAX;
+
+/// Links followed from one path before the check gives up, as in the kernel (`MAXSYMLINKS`).
+const FOLLOWED_MAX: usize = 40;
+
+/// Path components processed for one link, far above what a real tree needs. Otherwise a few hundred links that name
+/// each other could keep a node busy.
+const STEPS_MAX: usize = 4096;
+
+enum Fault {
+    Target,
+    Outside,
+    Loop,
+}
+
+/// Refuses links that lead, or could lead, out of the tree. `entries` must be sorted.
+pub(super) fn check(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
+    for ManifestEntry { path, kind } in entries {
+        let EntryKind::Symlink { target } = kind else { continue };
+        let (path, target) = (path.clone(), target.clone());
+        return match follow(entries, path.parent(), &target) {
+            Ok(()) => continue,
+            Err(Fault::Target) => Err(ManifestError::LinkTarget { path, target }),
+            Err(Fault::Outside) => Err(ManifestError::LinkOutside { path, target }),
+            Err(Fault::Loop) => Err(ManifestError::LinkLoop { path, target }),
+        };
+    }
+    Ok(())
+}
+
+fn follow(entries: &[ManifestEntry], from: Option<&str>, target: &str) -> Result<(), Fault> {
+    let mut at: Vec<&str> = from.into_iter().flat_map(|dir| dir.split('/')).collect();
+    let mut ahead: Vec<&str> = steps(target)?;
+    let mut followed = 1;
+    for _ in 0..STEPS_MAX {
+        let Some(step) = ahead.pop() else { return Ok(()) };
+        match step {
+            "" | "." => continue,
+            ".." => {
+                at.pop().ok_or(Fault::Outside)?;
+                continue;
+            }
+            name => at.push(name),
+        }
+        // A path without an entry is not a link, so a `..` after it leads to its plain parent.
+        let here = find(entries, &at.join("/")).map(|entry| &entry.kind);
+        if let Some(EntryKind::Symlink { target }) = here {
+            followed += 1;
+            if followed > FOLLOWED_MAX {
+                return Err(Fault::Loop);
+            }
+            at.pop();
+            ahead.extend(steps(target)?);
+        }
+    }
+    Err(Fault::Loop)
+}
+
+/// Returns the components of a link's target in reverse order.
+fn steps(target: &str) -> Result<Vec<&str>, Fault> {
+    let usable = !target.is_empty()
+        && !target.starts_with('/')
+        && !target.contains('\0')
+        && target.len() <= PATH_BYTES_MAX;
+    usable.then(|| target.split('/').rev().collect()).ok_or(Fault::Target)
+}

@@ -1,0 +1,47 @@
+//! Releases without a process (rule "Switch of files" in `docs/safety.md`): one replaces the other at once, and no request ends.
+
+use crate::agent::releases::ReleaseManager;
+use crate::agent::report::FilesReport;
+use baton_base::id::ReleaseId;
+use baton_base::mutant::{self, Mutant};
+
+use super::ServiceController;
+use super::output::ServiceAction;
+
+impl ServiceController {
+    /// Whether `release` replaces the running one by a switch. With hooks, the server asks for a drain nevertheless.
+    pub(super) fn switches_to(&self, library: &ReleaseManager, release: ReleaseId) -> bool {
+        let specs = [self.active.spec(library), library.service(release)];
+        specs.iter().all(|spec| spec.is_some_and(|it| it.is_files))
+            && !self.assignment.has_hooks
+            && !self.assignment.leaves
+    }
+
+    /// Has the upcoming release copied while another server takes its turn, once the release is checked and has all its static files.
+    pub(super) fn copy_ahead(&mut self, library: &ReleaseManager) {
+        let upcoming = self.assignment.upcoming;
+        self.copied_ahead.take_if(|it| upcoming != Some(*it));
+        let has_assets = self.assignment.assets_of.is_none() || self.assets_report().is_some();
+        let is_due =
+            |it: &ReleaseId| has_assets && library.is_startable(*it) && self.copied_ahead.is_none();
+        if let Some(release) = upcoming.filter(is_due) {
+            self.copied_ahead = Some(release);
+            self.service(ServiceAction::CopyAhead { release });
+        }
+    }
+
+    /// Brings the facts up to date that the node reports about the files.
+    pub(super) fn follow_files(&mut self, library: &ReleaseManager) {
+        let target = self.assignment.target;
+        let newest = target.or(self.journal.installed).and_then(|it| library.service(it));
+        let switches = |release: &ReleaseId| {
+            (self.switches_to(library, *release) && self.assignment.side_by_side.is_none())
+                || mutant::active(Mutant::SwitchOfProcess)
+        };
+        self.files = FilesReport {
+            has_no_process: newest.is_some_and(|it| it.is_files),
+            switches_to: target.filter(switches),
+            persist: self.assignment.persist.clone(),
+        };
+    }
+}

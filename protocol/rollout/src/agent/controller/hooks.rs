@@ -1,0 +1,123 @@
+//! Hooks that take a service out of use and put it back, for balancers that cannot ask the node.
+//!
+//! The hooks follow the instructions for the balancer, one at a time. A failed hook is repeated. After a restart of the
+//! daemon, nothing is known of earlier hooks, and the due one runs again.
+
+use core::time::Duration;
+
+use crate::agent::report::Condition;
+use baton_base::backoff::Backoff;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+
+use super::ServiceController;
+use super::ailment::Ailment;
+use super::instance::Instance;
+use super::output::{Balance, ControllerOutput, ServiceAction, TrafficHook};
+
+/// Pauses before a failed hook runs again.
+const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
+
+/// Hook that was started last.
+#[derive(Debug)]
+pub(super) struct HookRun {
+    hook: TrafficHook,
+    state: HookState,
+    /// Error of the last attempt that has failed.
+    error: Option<String>,
+    retries: Backoff,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HookState {
+    Running,
+    Succeeded,
+    Failed { again_at: Instant },
+}
+
+impl ServiceController {
+    /// Starts the hooks that are due.
+    pub(super) fn follow_hooks(&mut self, now: Instant) {
+        if self.assignment.has_hooks {
+            self.outputs.extend(self.active.start_hook(now));
+            self.outputs.extend(self.spare.start_hook(now));
+        }
+    }
+
+    /// Returns whether the service has hooks, and this one has not had its effect yet.
+    pub(super) fn awaits_hook(&self, instance: &Instance, hook: TrafficHook) -> bool {
+        let mistake = match hook {
+            TrafficHook::BeforeDrain => Mutant::StopBeforeHook,
+            TrafficHook::AfterReady => Mutant::CloseBeforeHook,
+        };
+        let is_done = |run: &HookRun| run.hook == hook && run.state == HookState::Succeeded;
+        self.assignment.has_hooks
+            && !instance.hook.as_ref().is_some_and(is_done)
+            && !mutant::active(mistake)
+    }
+
+    /// Returns the status of a service that is ready, while its hook has not put it into use.
+    pub(super) fn hook_condition(&self) -> Option<Condition> {
+        let unready = |reason| Condition::Unready { reason };
+        self.awaits_hook(&self.active, TrafficHook::AfterReady)
+            .then(|| self.active.hook_error().map_or(Condition::Settling, unready))
+    }
+}
+
+impl Instance {
+    /// Returns the output that starts a hook, if one is due.
+    fn start_hook(&mut self, now: Instant) -> Option<ControllerOutput> {
+        let hook = self.wanted_hook()?;
+        match &mut self.hook {
+            Some(run) if run.state == HookState::Running => return None,
+            Some(run) if run.hook == hook => match run.state {
+                HookState::Failed { again_at } if now >= again_at => run.state = HookState::Running,
+                _ => return None,
+            },
+            last => {
+                *last =
+                    Some(HookRun { hook, state: HookState::Running, error: None, retries: RETRIES })
+            }
+        }
+        Some(self.action(ServiceAction::RunHook(hook)))
+    }
+
+    fn wanted_hook(&self) -> Option<TrafficHook> {
+        match self.balance.as_ref()? {
+            (Balance::Up, _)
+                if matches!(self.ailment, Ailment::Shared | Ailment::Leaves { .. }) =>
+            {
+                Some(TrafficHook::AfterReady)
+            }
+            // A daemon that has just started says `Up` before its first probe.
+            (Balance::Up, _) => self.ready_since().map(|_| TrafficHook::AfterReady),
+            (Balance::Drain | Balance::Out | Balance::Idle | Balance::Down { .. }, _) => {
+                Some(TrafficHook::BeforeDrain)
+            }
+        }
+    }
+
+    /// Records the result of the running hook.
+    pub(super) fn hook_ended(&mut self, now: Instant, result: &Result<(), String>) {
+        let Some(run) = &mut self.hook else { return };
+        run.error = result.clone().err();
+        run.state = match result {
+            Ok(()) => HookState::Succeeded,
+            Err(_) => HookState::Failed { again_at: now.after(run.retries.fail()) },
+        };
+        self.told_at = now; // `balancer_delay` counts from here
+    }
+
+    /// Returns the error of a hook that is being repeated.
+    pub(super) fn hook_error(&self) -> Option<String> {
+        self.hook.as_ref()?.error.clone()
+    }
+
+    /// Returns when a failed hook runs again.
+    pub(super) fn hook_due(&self) -> Option<Instant> {
+        match self.hook.as_ref()?.state {
+            HookState::Failed { again_at } => Some(again_at),
+            HookState::Running | HookState::Succeeded => None,
+        }
+    }
+}

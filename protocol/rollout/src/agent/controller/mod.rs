@@ -1,0 +1,366 @@
+//! Controller of one service: keeps it running, and moves it from release to release under permits.
+//!
+//! A holder asks to begin, and moves only when the log's `Begin` echoes its own nonce in time. After a crash the
+//! controller asks again, and continues from the process that it finds: no step is stored that can be observed.
+//!
+//! * `state`: states of the controller, and every transition between them; `timing`: when the clock changes something
+//! * [`assignment`]: the part of the log for the service; [`output`]: outputs of the controller; `condition`: its
+//!   report
+//! * [`withdrawal`]: out of use during maintenance; `traffic`: instructions to the balancers, and their effect;
+//!   `weight`: share of the users; `hooks`: commands that change the traffic; `ailment`: failed probes and crashes
+//! * `supervision`: without a permit; `catch_up`: after a missed rollout; `permit`: from the grant to the first disruptive step; `replacement`: from the
+//!   old release to the new one; `drain`: until no balancer sends to the old one; `readiness`: until the new one is proven
+//!   ready; `visit`: whether its pages work
+//! * `instance`: the service in one slot; `side_by_side`: the new instance starts first, and takes over; `spare`: the instance
+//!   before and after its time in service; `assets`: static files of two releases; `workers`: processes without requests;
+//!   `files`: releases without a process; `settings`: revisions of the group's settings; `vacancy`: a new port, or the end in the group
+
+pub(crate) mod ailment;
+mod assets;
+pub mod assignment;
+mod catch_up;
+mod condition;
+mod drain;
+mod files;
+mod hooks;
+mod instance;
+pub mod output;
+pub(crate) mod permit;
+mod readiness;
+mod replacement;
+mod settings;
+mod side_by_side;
+mod spare;
+mod state;
+mod supervision;
+pub(super) mod timing;
+mod traffic;
+mod vacancy;
+mod visit;
+mod weight;
+pub mod withdrawal;
+mod workers;
+
+use std::collections::VecDeque;
+
+use crate::agent::balancer::TrafficUpdate;
+use crate::agent::journal::Journal;
+use crate::agent::releases::ReleaseManager;
+use crate::agent::report::{CrashReport, FilesReport, NOTES_MAX};
+use crate::agent::service::ProbeFailure;
+use crate::agent::service::{Process, ServiceEvent};
+use crate::fleet::command::Command;
+use crate::fleet::group::Standing;
+use crate::slot::Slot;
+use baton_base::failpoint::{self, Failpoint};
+use baton_base::id::{
+    GroupName, Incarnation, Nonce, PermitId, ReleaseId, RevisionId, RolloutId, Round,
+};
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::mutant::{self, Mutant};
+use baton_base::text;
+use baton_base::time::Instant;
+use baton_spec::service::ServiceSpec;
+
+use assets::AssetExchange;
+pub use assignment::{Access, Assignment, HeldPermit};
+use drain::Drain;
+use instance::Instance;
+pub use output::{Balance, ControllerOutput, ServiceAction, TrafficHook};
+use permit::ECHO_MAX;
+use readiness::start_deadline;
+use spare::SpareState;
+use state::{AfterRecording, ServiceState};
+use visit::Visits;
+use withdrawal::Usage;
+
+/// External state that the controller needs.
+#[derive(Clone, Copy, Debug)]
+pub struct Context<'a> {
+    /// Current time.
+    pub now: Instant,
+    /// Incarnation of the node, once the log has confirmed it.
+    pub incarnation: Option<Incarnation>,
+    /// Whether the daemon has just started, and still hopes for a current log.
+    pub awaits_log: bool,
+    /// Last round in which a leader asked this node.
+    pub round: Round,
+    /// Releases on this node, with their service definitions.
+    pub library: &'a ReleaseManager,
+}
+
+/// Controller of one service on this node.
+#[derive(Debug)]
+pub struct ServiceController {
+    group: GroupName,
+    assignment: Assignment,
+    journal: Journal,
+    /// Instance that serves, or is meant to.
+    active: Instance,
+    /// Instance in the other slot, where the node has two.
+    spare: Instance,
+    spare_state: SpareState,
+    assets: Option<AssetExchange>,
+    /// Upcoming release whose copy was ordered.
+    copied_ahead: Option<ReleaseId>,
+    state: ServiceState,
+    target: Option<ReleaseId>,
+    /// Revision of the settings that the target was to have when it was chosen.
+    target_settings: RevisionId,
+    /// Permit under which this incarnation has stopped the service, or found it stopped. Any process since then was
+    /// started anew.
+    renewed: Option<PermitId>,
+    /// Latest traffic update from the leader, and its arrival.
+    traffic_update: Option<(Instant, TrafficUpdate)>,
+    handed_back: Option<PermitId>,
+    repeat_at: Instant,
+    wake_at: Option<Instant>,
+    /// Use of the service that the node's maintenance allows.
+    usage: Usage,
+    /// Drain for the maintenance.
+    withdrawal: Option<Drain>,
+    /// When the deadline of the current step was first seen to have passed.
+    overdue: Option<Instant>,
+    /// Connections that were still open when the last drain under the present permit ended.
+    left_open: u32,
+    crashes: Option<CrashReport>,
+    /// Notes on users' files, with the rollout in which they were made.
+    notes: Option<(RolloutId, Vec<String>)>,
+    is_half_given_back: bool,
+    /// Whether a balancer asks only for the whole server, and so cannot tell the slots apart.
+    is_checked_as_whole: bool,
+    files: FilesReport,
+    visits: Visits,
+    /// End of the time that the process which was started last has to get ready.
+    starts_until: Instant,
+    /// Whether the machine shuts down. No step succeeds then, and no release is to blame for that.
+    is_shutting_down: bool,
+    /// Number of journals that are not on disk yet.
+    writes: u32,
+    /// Nonce of the last request to begin.
+    nonce: Nonce,
+    outputs: VecDeque<ControllerOutput>,
+}
+
+impl ServiceController {
+    /// Creates a controller that continues from its journal and process. Its requests have higher numbers than `nonce`.
+    pub fn new(
+        group: GroupName,
+        assignment: Assignment,
+        journal: Journal,
+        processes: [Process; 2],
+        nonce: Nonce,
+        usage: Usage,
+    ) -> Self {
+        let journal = match assignment.side_by_side {
+            Some(_) => journal,
+            None => Journal { slot: Slot::First, spare: None, ..journal },
+        };
+        let instance = |slot: Slot| Instance::new(slot, slot.pick(processes.each_ref()).clone());
+        let mut controller = Self {
+            group,
+            assignment,
+            journal,
+            active: instance(journal.slot),
+            spare: instance(journal.slot.other()),
+            spare_state: SpareState::InUse,
+            assets: None,
+            copied_ahead: None,
+            state: ServiceState::Steady,
+            target: None,
+            target_settings: RevisionId::default(),
+            renewed: None,
+            traffic_update: None,
+            handed_back: None,
+            repeat_at: Instant::ZERO,
+            wake_at: None,
+            usage: if usage == Usage::InUse { usage } else { Usage::Undecided },
+            withdrawal: None,
+            overdue: None,
+            left_open: 0,
+            crashes: None,
+            notes: None,
+            is_half_given_back: false,
+            is_checked_as_whole: false,
+            files: FilesReport::default(),
+            visits: Visits::default(),
+            starts_until: Instant::ZERO,
+            is_shutting_down: false,
+            writes: 0,
+            nonce,
+            outputs: VecDeque::new(),
+        };
+        controller.restore_weight();
+        controller.tell_roles();
+        // While an agent-check is down, the balancer keeps its last answer. If that may have been a drain, nothing is
+        // sent until the process is known: the permit may be closed by now, and a wrong guess would take a working
+        // service out.
+        if controller.journal.begun().is_none() {
+            controller.tell_balancer(Instant::ZERO, Round::default(), Balance::Up);
+        }
+        controller
+    }
+
+    /// Returns the process of each slot, when the node leaves the group.
+    pub fn into_processes(self) -> [Process; 2] {
+        match self.active.slot {
+            Slot::First => [self.active.process, self.spare.process],
+            Slot::Second => [self.spare.process, self.active.process],
+        }
+    }
+
+    /// Handles a new assignment.
+    pub fn assign(&mut self, at: Context<'_>, assignment: Assignment) {
+        // New members need no permit, so only a new or resumed rollout revives their dead service.
+        if assignment.attempt > self.assignment.attempt && assignment.standing == Standing::New {
+            self.active.restart.reset();
+        }
+        if assignment.attempt > self.assignment.attempt {
+            self.spare.restart.reset();
+            self.active.visitor.forgive();
+            self.spare.visitor.forgive();
+        }
+        // A rollback asks for a shorter proof. Its end must not make the last servers unavailable again.
+        if self.assignment.min_healthy < assignment.min_healthy && self.assignment.goes_back {
+            self.active.proven_since = self
+                .installed_ready_since()
+                .filter(|it| at.now.since(*it) >= self.assignment.min_healthy);
+        }
+        if assignment.last_rollout != self.assignment.last_rollout {
+            self.notes = None;
+            self.forget_visits();
+        }
+        self.assignment = assignment;
+        self.advance(at);
+    }
+
+    /// Handles an event of the runtime.
+    pub fn observe(&mut self, at: Context<'_>, slot: Slot, event: &ServiceEvent) {
+        self.suspect(at);
+        self.is_shutting_down |=
+            matches!(event, ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown)))
+                && !mutant::active(Mutant::ShutdownBlamed);
+        match (&mut self.state, event) {
+            (_, ServiceEvent::AssetsShared(release, result)) => {
+                self.assets_shared(at.now, *release, result)
+            }
+            (_, ServiceEvent::Visited(number, tour)) => self.visited(at, slot, *number, tour),
+            (_, ServiceEvent::Note(note)) => self.note(note),
+            (_, ServiceEvent::CheckedAsWhole(is_so)) => self.is_checked_as_whole = *is_so,
+            (_, ServiceEvent::HalfGivenBack(is_so)) => self.is_half_given_back = *is_so,
+            (_, ServiceEvent::StartedWith(_) | ServiceEvent::Overrides(_)) => {
+                self.recall(slot, event)
+            }
+            (step, ServiceEvent::Workers(state)) => {
+                let is_new_start = matches!(step, ServiceState::Probing { .. });
+                let instance =
+                    if slot == self.active.slot { &mut self.active } else { &mut self.spare };
+                instance.workers.observe(at.now, state, self.assignment.min_healthy);
+                match is_new_start {
+                    true => instance.worker_relapses = Default::default(),
+                    false => instance.worker_relapses.observe(at.now, state),
+                }
+            }
+            _ if slot != self.active.slot => self.observe_spare(at.now, event),
+            (ServiceState::Draining(drain), ServiceEvent::Connections(count)) => {
+                drain.count(*count)
+            }
+            (_, ServiceEvent::Connections(count)) => {
+                if let Some(withdrawal) = &mut self.withdrawal {
+                    withdrawal.count(*count);
+                }
+            }
+            _ => {
+                if let ServiceEvent::Started { release } = event {
+                    self.starts_until = at.now.after(start_deadline(at.library.service(*release)));
+                }
+                self.count_crash(event);
+                self.active.observe(at.now, event, self.state.is_to_run());
+            }
+        }
+        self.advance(at);
+    }
+
+    fn note(&mut self, note: &str) {
+        let Some(rollout) = self.assignment.last_rollout else { return };
+        let mut notes = self.notes.take().filter(|(of, _)| *of == rollout).unwrap_or_default().1;
+        if notes.len() < NOTES_MAX {
+            notes.push(text::shorten(note, REASON_BYTES_MAX / 2));
+        }
+        self.notes = Some((rollout, notes));
+    }
+
+    /// Returns the open permit of the service.
+    pub fn permit(&self) -> Option<PermitId> {
+        self.assignment.held.as_ref().map(|held| held.id)
+    }
+
+    /// Continues once the oldest pending journal is on disk.
+    pub fn persisted(&mut self, at: Context<'_>) {
+        self.writes = self.writes.saturating_sub(1);
+        if let ServiceState::Recording(after) = self.state
+            && self.writes == 0
+        {
+            match after {
+                AfterRecording::Ask | AfterRecording::Adopt => self.enter(ServiceState::Steady),
+                AfterRecording::Move { asked_at, untouched }
+                    if at.now.since(asked_at) > ECHO_MAX && !mutant::active(Mutant::LateEcho) =>
+                {
+                    self.come_too_late(at, untouched);
+                }
+                AfterRecording::Move { .. } => {
+                    failpoint::reach(Failpoint::BegunRecorded);
+                    self.move_on(at);
+                }
+                AfterRecording::Start => self.start(),
+                AfterRecording::Shift => self.shifted(at),
+            }
+        }
+        self.advance(at);
+    }
+
+    /// Returns the next output.
+    pub fn poll_output(&mut self) -> Option<ControllerOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// Returns releases that must stay on disk for this controller.
+    pub fn needs(&self) -> impl Iterator<Item = ReleaseId> {
+        let held = self.assignment.held.as_ref().map(|held| held.release);
+        let all = [self.journal.installed, self.active.process.release(), self.target, held];
+        all.into_iter()
+            .chain([
+                self.assignment.installable,
+                self.assignment.wanted,
+                self.spare.process.release(),
+            ])
+            .flatten()
+    }
+
+    fn installed_ready_since(&self) -> Option<Instant> {
+        self.journal.installed.and_then(|release| self.active.process.ready_since(release))
+    }
+
+    /// Returns the definition of the target.
+    fn spec<'a>(&self, library: &'a ReleaseManager) -> Option<&'a ServiceSpec> {
+        library.service(self.target?)
+    }
+
+    fn service(&mut self, action: ServiceAction) {
+        self.outputs.push_back(self.active.action(action));
+    }
+
+    fn propose(&mut self, command: Command) {
+        self.outputs.push_back(ControllerOutput::Propose(command));
+    }
+
+    fn record(&mut self, after: AfterRecording) {
+        self.enter(ServiceState::Recording(after));
+        self.persist();
+    }
+
+    fn persist(&mut self) {
+        self.writes += 1;
+        self.outputs.push_back(ControllerOutput::Persist(self.journal));
+    }
+}

@@ -1,0 +1,91 @@
+//! Outputs of a service controller.
+
+use crate::agent::journal::Journal;
+use crate::agent::visit::VisitOrder;
+use crate::fleet::canary::Weight;
+use crate::fleet::command::Command;
+use crate::slot::Slot;
+use baton_base::id::ReleaseId;
+
+/// Outputs of a service controller.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ControllerOutput {
+    /// Journal to write to disk. Answered by [`persisted`](super::ServiceController::persisted).
+    Persist(Journal),
+    /// Action for the runtime of one slot.
+    Service(Slot, ServiceAction),
+    /// Command for the leader. It may be lost or refused silently, and is repeated.
+    Propose(Command),
+}
+
+/// Actions of the runtime for one service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServiceAction {
+    /// Point `current` at the release and start it from its own path. Answered by `Started` or `StartFailed`.
+    Start {
+        /// Release to start.
+        release: ReleaseId,
+    },
+    /// Stop the process, by force if it takes too long. Answered by `Exited`. `Start` always follows, so a supervisor that
+    /// replaces a process in one step may leave it running until then.
+    Stop,
+    /// Instruct the load balancer. Not answered.
+    Balance(Balance),
+    /// Set the weight with which the balancer sends while it is told [`Balance::Up`]. At first it is full. Not answered.
+    SetWeight(Weight),
+    /// Run a command of the node's configuration. Answered by `HookEnded`.
+    RunHook(TrafficHook),
+    /// Start or stop reporting established connections.
+    WatchConnections(bool),
+    /// Like `Start`, for an instance that no user may reach yet: it does not get a shared socket.
+    Prepare {
+        /// Release to start.
+        release: ReleaseId,
+    },
+    /// Stop the process, and leave the slot empty, also after a boot. Answered by `Retired`.
+    Retire,
+    /// Give each of two releases the static files of the other. Answered by `AssetsShared`.
+    ShareAssets {
+        /// Release in service.
+        old: ReleaseId,
+        /// Release that is rolled out.
+        new: ReleaseId,
+    },
+    /// Make the copy that the group's directory is to show after a start of this release. No user sees it yet, and `Start` does
+    /// whatever is missing. Not answered.
+    CopyAhead {
+        /// Release that is rolled out.
+        release: ReleaseId,
+    },
+    /// Say whether this is the active one of two slots. The group's link and its workers follow that one.
+    SetActive(bool),
+    /// Ask the instance for its pages. Answered by `Visited`.
+    Visit(VisitOrder),
+}
+
+/// Command of the administrator that changes the traffic to a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TrafficHook {
+    /// Takes the service out of use.
+    BeforeDrain,
+    /// Puts the service into use.
+    AfterReady,
+}
+
+/// Instructions for a balancer about one service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Balance {
+    /// Send requests.
+    Up,
+    /// Send no new requests; running ones may end.
+    Drain,
+    /// Send nothing, not even for clients that are bound to this server.
+    Out,
+    /// Send nothing, because the other slot serves.
+    Idle,
+    /// Send nothing.
+    Down {
+        /// Cause.
+        reason: String,
+    },
+}

@@ -1,0 +1,175 @@
+//! Replacement of the old release by the new one, under a permit that has begun.
+
+use crate::agent::service::Process;
+use baton_base::failpoint::{self, Failpoint};
+use baton_base::mutant::{self, Mutant};
+
+use super::assignment::HeldPermit;
+use super::drain::Drain;
+use super::output::{Balance, ServiceAction};
+use super::state::{AfterRecording, ServiceState};
+use super::{Context, ServiceController};
+
+impl ServiceController {
+    /// Chooses the next step by the process that is running.
+    pub(super) fn move_on(&mut self, at: Context<'_>) {
+        (self.overdue, self.left_open) = (None, 0);
+        let running = self.active.process.release();
+        if running.is_some()
+            && running == self.target
+            && !self.is_to_start_anew()
+            && !self.retries_start()
+        {
+            self.enter(ServiceState::Probing { since: at.now, proven: false });
+        } else if self.goes_side_by_side() {
+            self.prepare(at);
+        } else {
+            self.replace_in_place(at);
+        }
+    }
+
+    /// Replaces the service in its own slot: the old release leaves first.
+    pub(super) fn replace_in_place(&mut self, at: Context<'_>) {
+        let running = self.active.process.release();
+        let has_echo = matches!(self.state, ServiceState::Recording(AfterRecording::Move { .. }));
+        if running.is_some() && self.assignment.side_by_side.is_some() && !has_echo {
+            // Steps side by side have taken nothing away. The first one that does needs a recent `Begin`, so ask again.
+            self.enter(ServiceState::Steady);
+        } else if running.is_some() && mutant::active(Mutant::DrainLeftOut) {
+            self.stop();
+        } else if running.is_some() && !self.switches_files(at) {
+            self.enter(ServiceState::Draining(Drain::new(at.now)));
+            self.tell_balancer(at.now, at.round, Balance::Drain);
+            self.service(ServiceAction::WatchConnections(true));
+        } else {
+            self.record_and_start();
+        }
+    }
+
+    fn switches_files(&self, at: Context<'_>) -> bool {
+        self.target.is_some_and(|it| self.switches_to(at.library, it))
+            && !mutant::active(Mutant::FilesDrained)
+    }
+
+    /// Whether the permit demands a restart that has not happened yet.
+    pub(super) fn is_to_start_anew(&self) -> bool {
+        self.moving_under().is_some_and(|held| {
+            let runs_it = self.active.process.release() == Some(held.release);
+            (held.restart && self.renewed != Some(held.id))
+                || (runs_it && self.runs_other_settings(&self.active))
+        })
+    }
+
+    /// Whether a further attempt needs a new process, because a person may have corrected the configuration since the failure.
+    fn retries_start(&self) -> bool {
+        let is_retry = match self.state {
+            ServiceState::Recording(AfterRecording::Move { untouched: false, .. }) => {
+                self.assignment.is_retry || self.moving_under().is_some_and(|held| held.failed)
+            }
+            // The proof of a process that is ready may be on its way, and would close the permit during the restart.
+            ServiceState::Failed { .. } => self.active.process.is_failing(),
+            _ => false,
+        };
+        is_retry && self.active.may_be_outdated()
+    }
+
+    /// Follows a permit whose release or settings have changed, or that is closed.
+    pub(super) fn retarget(&mut self, at: Context<'_>) {
+        if !self.state.is_under_permit() {
+            return;
+        }
+        let Some(held) = self.moving_under() else {
+            // Closed by this node's proof or by an operator. A new permit in the same update has not begun.
+            failpoint::reach(Failpoint::Closed);
+            self.enter(ServiceState::Steady);
+            (self.target, self.left_open) = (None, 0);
+            self.active.restart.reset();
+            self.service(ServiceAction::WatchConnections(false));
+            return;
+        };
+        let release = held.release;
+        let is_other = self.target != Some(release)
+            || self.target_settings != self.assignment.settings.of(release);
+        if is_other && !self.awaits_correction(at) {
+            self.aim_at(Some(release));
+            self.repeat_at = at.now;
+            self.move_on(at);
+        }
+    }
+
+    /// Whether a later rollout has taken the permit over, and its release has not arrived yet. Any step would end in a failure,
+    /// for which that release would be blamed.
+    pub(super) fn awaits_correction(&self, at: Context<'_>) -> bool {
+        let is_moving =
+            self.state.is_under_permit() || matches!(self.state, ServiceState::Stopping);
+        self.moving_under().filter(|_| is_moving).is_some_and(|held| {
+            self.target != Some(held.release)
+                && !held.goes_back
+                && !at.library.is_staged(held.release)
+        })
+    }
+
+    /// Returns the open permit under which the journal records a move.
+    pub(super) fn moving_under(&self) -> Option<&HeldPermit> {
+        self.assignment.held.as_ref().filter(|held| self.journal.begun() == Some(held.id))
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.service(ServiceAction::WatchConnections(false));
+        self.service(ServiceAction::Stop);
+        self.enter(ServiceState::Stopping);
+    }
+
+    pub(super) fn stopping(&mut self) {
+        if matches!(self.active.process, Process::Stopped { .. }) {
+            self.record_and_start();
+        }
+    }
+
+    pub(super) fn record_and_start(&mut self) {
+        if self.stays_vacant() {
+            return self.enter(ServiceState::Vacant);
+        }
+        if let Some((release, permit)) = self.moving_under().map(|held| (held.release, held.id)) {
+            self.aim_at(Some(release));
+            self.renewed = Some(permit);
+        }
+        self.journal.installed = self.target.or(self.journal.installed);
+        self.journal.weight = self.assigned_weight();
+        self.record(AfterRecording::Start);
+    }
+
+    pub(super) fn start(&mut self) {
+        let Some(release) = self.journal.installed else {
+            self.enter(ServiceState::Steady);
+            return;
+        };
+        self.active.restart.reset();
+        self.active.process = Process::Starting { release };
+        self.service(ServiceAction::Start { release });
+        self.enter(ServiceState::Starting);
+    }
+
+    pub(super) fn starting(&mut self, at: Context<'_>) {
+        match &self.active.process {
+            Process::Running { .. } => {
+                self.overdue = None;
+                let probing = ServiceState::Probing { since: at.now, proven: false };
+                let permitted = self.moving_under().is_some();
+                self.enter(if permitted { probing } else { ServiceState::Steady });
+                self.advance(at);
+            }
+            Process::Stopped { .. } | Process::SwitchedOff { .. }
+                if self.moving_under().is_some() =>
+            {
+                self.give_up(at, self.active.process.complaint());
+            }
+            Process::SwitchedOff { .. } => self.enter(ServiceState::Steady),
+            Process::Stopped { .. } => {
+                self.active.restart.ended(at.now);
+                self.enter(ServiceState::Steady);
+            }
+            Process::Unknown | Process::Starting { .. } => {}
+        }
+    }
+}

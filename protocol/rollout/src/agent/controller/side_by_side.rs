@@ -1,0 +1,217 @@
+//! Replacement side by side: the new release is proven in the spare slot, and then the slots change roles.
+//!
+//! The old instance goes on serving through both steps. `spare` takes it out of use afterward.
+
+use crate::fleet::command::{CloseProof, Command};
+use crate::slot::SideBySide;
+use baton_base::failpoint::{self, Failpoint};
+use baton_base::id::ReleaseId;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+
+use super::assignment::HeldPermit;
+use super::output::ServiceAction;
+use super::readiness::start_deadline;
+use super::spare::SpareState;
+use super::state::{AfterRecording, ServiceState};
+use super::timing::probe_time;
+use super::withdrawal::Usage;
+use super::{Context, ServiceController};
+
+impl ServiceController {
+    /// Returns whether the target starts in the spare slot. Otherwise it takes the place of the active instance.
+    pub(super) fn goes_side_by_side(&self) -> bool {
+        let is_failing = self.active.process.is_failing();
+        match self.assignment.side_by_side {
+            _ if self.moving_under().is_some_and(|held| held.prepares) => true,
+            _ if self.assignment.leaves => false,
+            None => false,
+            // A failing instance would answer the probes that are meant for the other one.
+            Some(SideBySide::Socket) => !is_failing,
+            // If only the spare still serves, it has to stay.
+            Some(SideBySide::Port(_)) => {
+                let has_target = self.is_spare_usable();
+                !is_failing
+                    || !self.is_spare_balanced()
+                    || (has_target && !self.spare.process.is_failing())
+            }
+        }
+    }
+
+    /// Whether the spare runs the target as the permit wants it.
+    fn is_spare_usable(&self) -> bool {
+        self.spare.process.release() == self.target
+            && !self.is_to_start_anew()
+            && !self.runs_other_settings(&self.spare)
+    }
+
+    /// Begins to prepare the target. A spare that already runs it is used, unless the permit demands a restart.
+    pub(super) fn prepare(&mut self, at: Context<'_>) {
+        let cleared = self.is_spare_usable();
+        self.spare.restart.reset();
+        self.service(ServiceAction::WatchConnections(false));
+        self.enter(ServiceState::Preparing { since: at.now, cleared });
+    }
+
+    pub(super) fn preparing(&mut self, at: Context<'_>, since: Instant, cleared: bool) {
+        let Some(held) = self.moving_under().cloned() else { return };
+        if !self.goes_side_by_side() {
+            return self.replace_in_place(at);
+        }
+        self.follow_readiness(at);
+        self.keep_running(at);
+        if !self.can_shift(at) {
+            return self.give_up(at, self.lack_of_balancer());
+        }
+        if !cleared && self.is_spare_empty() {
+            self.overdue = None;
+            return self.enter(ServiceState::Preparing { since: at.now, cleared: true });
+        }
+        if cleared && self.is_spare_proven(at.now, held.release) {
+            failpoint::reach(Failpoint::Prepared);
+            return if held.prepares { self.prove_prepared(at, &held) } else { self.shift() };
+        }
+        if let Some(reason) = self.preparation_failure(at, since, cleared) {
+            self.give_up(at, reason);
+        }
+    }
+
+    /// Returns why the target will not get ready in the spare slot.
+    fn preparation_failure(
+        &mut self,
+        at: Context<'_>,
+        since: Instant,
+        cleared: bool,
+    ) -> Option<String> {
+        let spec = self.spec(at.library);
+        let deadline = since.after(start_deadline(spec));
+        if !cleared {
+            let deadline = deadline.after(self.assignment.min_healthy + self.blind_wait(spec));
+            let is_stuck = self.spare_state == SpareState::InUse
+                && self.is_over(at.now, deadline, probe_time(spec));
+            let stuck = "its second instance cannot make room, because the balancer does not send to the first";
+            return self.spare_obstacle(at).or_else(|| is_stuck.then(|| stuck.to_owned()));
+        }
+        if let Some(failure) = self.spare.visitor.failure() {
+            return Some(failure);
+        }
+        if self.spare.ready_since().is_some() {
+            self.overdue = None;
+            return None;
+        }
+        let has_failed =
+            self.spare.restart.has_ended() || self.is_over(at.now, deadline, probe_time(spec));
+        has_failed.then(|| self.spare.hook_error().unwrap_or_else(|| self.spare.why_late()))
+    }
+
+    /// Returns whether anything is known that would lead the users to the other slot.
+    pub(super) fn can_shift(&self, at: Context<'_>) -> bool {
+        match self.assignment.side_by_side {
+            None => false,
+            Some(SideBySide::Socket) => true,
+            Some(SideBySide::Port(_)) => self.is_balanced(at.library),
+        }
+    }
+
+    fn lack_of_balancer(&self) -> String {
+        let group = &self.group;
+        let own = format!(
+            "let each server have its own nginx: baton group create {group} --behind ADDRESS_OF_THE_BALANCER"
+        );
+        match self.is_checked_as_whole {
+            true => format!(
+                "its balancer checks the whole server, and so cannot send the users to its second_port. For two slots, {own}"
+            ),
+            false => format!(
+                "no balancer is known that would send the users to its second_port. On HAProxy's server, run: baton lb haproxy \
+                 -g {group} --apply /etc/haproxy/haproxy.cfg. For nginx: baton lb nginx. For other balancers, {own}"
+            ),
+        }
+    }
+
+    /// Returns whether the spare has been ready on `release` for `min_healthy`.
+    pub(super) fn is_spare_proven(&self, now: Instant, release: ReleaseId) -> bool {
+        let is_long = |ready| {
+            now.since(ready) >= self.assignment.min_healthy || mutant::active(Mutant::ShiftUnproven)
+        };
+        self.spare_state != SpareState::Retiring
+            && self.spare.process.ready_since(release).is_some_and(is_long)
+            && !self.awaits_visit(&self.spare)
+    }
+
+    fn prove_prepared(&mut self, at: Context<'_>, held: &HeldPermit) {
+        if let Some(incarnation) = at.incarnation.filter(|_| self.repeat_due(at.now)) {
+            let proof = CloseProof::Prepared {
+                release: held.release,
+                slot: self.spare.slot,
+                rollout: held.rollout,
+            };
+            self.propose(Command::Close { permit: held.id, incarnation, proof });
+        }
+    }
+
+    /// Returns the release to which the log has switched this node, unless it is installed already.
+    pub(super) fn switched_to(&self) -> Option<ReleaseId> {
+        let may_follow = self.assignment.side_by_side.is_some()
+            && self.assignment.held.is_none()
+            && !self.has_caught_up();
+        self.assignment
+            .running
+            .filter(|release| may_follow && self.journal.installed != Some(*release))
+    }
+
+    /// Follows a switch in the log, and returns whether it did. This takes nothing away, and needs no permit.
+    pub(super) fn follows_switch(&mut self, at: Context<'_>) -> bool {
+        let is_due = self.usage == Usage::InUse
+            && !self.runs_other_settings(&self.spare)
+            && self.switched_to().is_some_and(|it| self.is_spare_proven(at.now, it));
+        if is_due {
+            self.shift();
+        }
+        is_due
+    }
+
+    /// Makes the spare the active instance. The balancers hear of it when the journal is on disk: after a crash before
+    /// that, the old instance is still the only one in use.
+    fn shift(&mut self) {
+        self.outputs.push_back(self.spare.action(ServiceAction::WatchConnections(false)));
+        core::mem::swap(&mut self.active, &mut self.spare);
+        self.tell_roles();
+        self.active.workers.forget_failure();
+        self.active.worker_relapses = Default::default();
+        self.spare_state = SpareState::InUse;
+        self.renewed = self.moving_under().map(|held| held.id);
+        self.journal.slot = self.active.slot;
+        self.journal.spare =
+            core::mem::replace(&mut self.journal.installed, self.active.process.release());
+        self.journal.weight = self.assigned_weight();
+        if self.shares_socket() {
+            // The new instance was proven on a socket of its own. It gets the shared one at its next start, and from then on
+            // it speaks for the server.
+            (self.spare.balance, self.spare.hook) = (None, None);
+            self.record(AfterRecording::Start);
+        } else {
+            self.record(AfterRecording::Shift);
+        }
+    }
+
+    /// Tells both slots which of them is active.
+    pub(super) fn tell_roles(&mut self) {
+        if self.assignment.side_by_side.is_some() {
+            self.outputs.push_back(self.spare.action(ServiceAction::SetActive(false)));
+            self.service(ServiceAction::SetActive(true));
+        }
+    }
+
+    /// Continues once the new roles are on disk.
+    pub(super) fn shifted(&mut self, at: Context<'_>) {
+        failpoint::reach(Failpoint::Shifted);
+        self.overdue = None;
+        let probing = ServiceState::Probing { since: at.now, proven: false };
+        self.enter(if self.moving_under().is_some() { probing } else { ServiceState::Steady });
+    }
+
+    pub(super) fn shares_socket(&self) -> bool {
+        self.assignment.side_by_side == Some(SideBySide::Socket)
+    }
+}

@@ -1,0 +1,259 @@
+//! Spare slot: holds an instance before and after its time in service (rule Handover of `docs/safety.md`).
+//!
+//! ```text
+//! InUse → Draining → Idle ⇄ Retiring
+//! ```
+//! No step is stored. After a restart of the daemon, a running spare counts as in use until the opposite is seen.
+
+use crate::agent::balancer::Traffic;
+use crate::agent::report::{Condition, SpareReport};
+use crate::agent::service::{Process, ServiceEvent};
+use crate::fleet::switch::Standby;
+use baton_base::id::ReleaseId;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+
+use super::drain::{CHECK_EVERY, Drain, Progress};
+use super::output::{Balance, ServiceAction, TrafficHook};
+use super::state::ServiceState;
+use super::withdrawal::Usage;
+use super::{Context, ServiceController};
+
+/// Step of the spare slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SpareState {
+    /// The instance may get requests.
+    InUse,
+    /// The balancers send no new requests, and running ones end.
+    Draining(Drain),
+    /// No user depends on the slot. Its instance may start or stop.
+    Idle { since: Instant },
+    /// The instance stops.
+    Retiring,
+}
+
+impl ServiceController {
+    pub(super) fn observe_spare(&mut self, now: Instant, event: &ServiceEvent) {
+        self.spare.observe(now, event, self.spare_state != SpareState::Retiring);
+        match (&mut self.spare_state, event) {
+            (SpareState::Draining(drain), ServiceEvent::Connections(count)) => drain.count(*count),
+            (SpareState::Retiring, ServiceEvent::Retired) => {
+                self.spare_state = SpareState::Idle { since: now };
+                self.record_spare(None);
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes the steps of the spare slot that are due.
+    pub(super) fn follow_spare(&mut self, at: Context<'_>) {
+        if self.assignment.side_by_side.is_none() || self.spare.process == Process::Unknown {
+            return;
+        }
+        if self.spare_state == SpareState::InUse && self.may_spare_leave(at) {
+            self.take_spare_out(at);
+        }
+        if let SpareState::Draining(drain) = self.spare_state {
+            self.drain_spare(at, drain);
+        }
+        // A holder changes nothing until it has begun in this incarnation.
+        let awaits_begin = self.journal.begun().is_some() && !self.state.is_under_permit();
+        let is_decided = at.incarnation.is_some() && self.writes == 0 && !awaits_begin;
+        if matches!(self.spare_state, SpareState::Idle { .. }) && is_decided {
+            self.supervise_spare(at);
+        }
+    }
+
+    /// Returns whether the users can do without the spare.
+    fn may_spare_leave(&self, at: Context<'_>) -> bool {
+        let Some(release) = self.spare.process.release() else { return true };
+        let gets_nothing = self.spare.balance.is_none()
+            && matches!(self.traffic(&self.spare, at.now), Traffic::Nowhere { .. });
+        if !self.shares_socket() && (gets_nothing || self.usage == Usage::Withdrawn) {
+            return true;
+        }
+        let next = self.assignment.held.as_ref().map(|held| held.release).or(self.switched_to());
+        let is_next = next == Some(release) && next != self.journal.installed;
+        let overlaps = self.assignment.standby == Some(Standby::Overlapping)
+            && !mutant::active(Mutant::SwitchInOneStep);
+        let makes_room = matches!(self.state, ServiceState::Preparing { cleared: false, .. });
+        at.incarnation.is_some()
+            && (makes_room || !(is_next || overlaps || self.rest_of_canary().is_some()))
+            && self.has_active_taken_over(at)
+    }
+
+    /// Returns whether the active instance is proven, and is seen to get traffic.
+    fn has_active_taken_over(&self, at: Context<'_>) -> bool {
+        let is_proven = |ready| at.now >= self.proven_at(ready, self.active.spec(at.library));
+        let is_seen =
+            self.installed_ready_since().is_some_and(is_proven) && self.is_sent_to(at.now);
+        self.active.is_told(&Balance::Up) && (is_seen || mutant::active(Mutant::RetireUnseen))
+    }
+
+    fn take_spare_out(&mut self, at: Context<'_>) {
+        if self.shares_socket() {
+            // Only its stop signal keeps an instance from accepting further connections.
+            self.spare_state = SpareState::Idle { since: at.now };
+            return;
+        }
+        // A drain would let clients with a cookie reach an instance that may never have been in use.
+        self.tell_spare(
+            at,
+            if self.spare.is_told(&Balance::Up) { Balance::Drain } else { Balance::Idle },
+        );
+        self.outputs.push_back(self.spare.action(ServiceAction::WatchConnections(true)));
+        self.spare_state = SpareState::Draining(Drain::new(at.now));
+    }
+
+    fn drain_spare(&mut self, at: Context<'_>, drain: Drain) {
+        if self.traffic(&self.spare, at.now) == Traffic::Sticky {
+            self.tell_spare(at, Balance::Idle);
+        }
+        let drain = self.check_drain(drain, &self.spare, at);
+        self.spare_state = SpareState::Draining(drain);
+        if let Progress::Ended { left_open } = drain.progress {
+            self.left_open = left_open;
+        }
+        // A crashed instance is drained as well. Otherwise its successor could get requests that were meant for it.
+        let is_stopped = self.spare.process.release().is_none();
+        if matches!(drain.progress, Progress::Ended { .. })
+            || (is_stopped && (drain.is_cut_off() || self.journal.spare.is_none()))
+        {
+            self.tell_spare(at, Balance::Idle);
+            self.outputs.push_back(self.spare.action(ServiceAction::WatchConnections(false)));
+            self.spare_state = SpareState::Idle { since: at.now };
+        }
+    }
+
+    fn tell_spare(&mut self, at: Context<'_>, balance: Balance) {
+        if balance != Balance::Idle || !mutant::active(Mutant::SpareExposed) {
+            self.outputs.extend(self.spare.tell(at.now, at.round, balance));
+        }
+    }
+
+    /// Stops an instance that is no longer wanted, and starts one that is.
+    fn supervise_spare(&mut self, at: Context<'_>) {
+        let wanted = self.wanted_spare(at.now);
+        let is_off = matches!(self.spare.process, Process::SwitchedOff { .. });
+        // A switch back to it would bring a password that has been replaced.
+        let is_outdated = self.runs_other_settings(&self.spare);
+        if is_outdated || self.spare_release().map_or(is_off, |release| Some(release) != wanted) {
+            // If the active instance has failed since it took over, the rollback needs this one.
+            let is_last = self.active.ready_since().is_none() && self.spare.ready_since().is_some();
+            if !is_last || wanted.is_some() || matches!(self.state, ServiceState::Preparing { .. })
+            {
+                self.outputs.push_back(self.spare.action(ServiceAction::Retire));
+                self.spare_state = SpareState::Retiring;
+            }
+        } else if self.journal.spare != wanted {
+            self.record_spare(wanted);
+        } else if let Some(release) = wanted.filter(|release| at.library.is_staged(*release))
+            && (self.shares_socket() || !self.awaits_hook(&self.spare, TrafficHook::BeforeDrain))
+            && self.spare.starts(at.now, release)
+        {
+            self.outputs.push_back(self.spare.action(ServiceAction::Prepare { release }));
+        }
+    }
+
+    fn record_spare(&mut self, release: Option<ReleaseId>) {
+        self.journal.spare = release;
+        self.spare.restart.reset();
+        self.persist();
+    }
+
+    /// Returns the release that the spare slot is to run. Only a permit or a switch brings a new one there.
+    fn wanted_spare(&self, now: Instant) -> Option<ReleaseId> {
+        if self.is_moving(self.spare.slot) && (self.is_spare_empty() || self.is_spare_dispensable())
+        {
+            return None;
+        }
+        if let ServiceState::Preparing { cleared, .. } = self.state {
+            return self.target.filter(|_| cleared);
+        }
+        self.switched_to()
+            .or(self.spare_release().filter(|release| self.keeps_spare(now, *release)))
+    }
+
+    /// Whether the spare may give way to a new port: it fails, or is only kept for a quick rollback.
+    fn is_spare_dispensable(&self) -> bool {
+        self.spare.process.is_failing()
+            || (self.assignment.attempt.is_none() && self.switched_to().is_none())
+    }
+
+    /// Returns whether a spare that runs `release` is still needed.
+    fn keeps_spare(&self, now: Instant, release: ReleaseId) -> bool {
+        let is_target = self.assignment.held.as_ref().is_some_and(|held| held.release == release);
+        let is_standby = match (self.assignment.standby, self.spare_state) {
+            (Some(Standby::Blue(_, keep)), SpareState::Idle { since })
+                if now.since(since) >= keep =>
+            {
+                false
+            }
+            (Some(Standby::Blue(standby, _) | Standby::Green(standby)), _) => standby == release,
+            (Some(Standby::Overlapping), _) => true,
+            (None, _) => false,
+        };
+        (is_target || (is_standby && !self.shares_socket()))
+            && self.journal.installed != Some(release)
+    }
+
+    /// Returns the release that runs in the spare slot, or is meant to.
+    fn spare_release(&self) -> Option<ReleaseId> {
+        self.spare.process.release().or(self.journal.spare)
+    }
+
+    pub(super) fn is_spare_empty(&self) -> bool {
+        matches!(self.spare_state, SpareState::Idle { .. }) && self.spare_release().is_none()
+    }
+
+    /// Returns whether the balancers may still send to the spare's own port.
+    pub(super) fn is_spare_balanced(&self) -> bool {
+        let has_port = self.assignment.side_by_side.is_some() && !self.shares_socket();
+        has_port && matches!(self.spare_state, SpareState::InUse | SpareState::Draining { .. })
+    }
+
+    pub(super) fn is_spare_leaving(&self) -> bool {
+        matches!(self.spare_state, SpareState::Draining { .. } | SpareState::Retiring)
+    }
+
+    /// Returns whether a permit has nothing left to do in the spare slot.
+    pub(super) fn is_spare_settled(&self, now: Instant) -> bool {
+        let SpareState::Idle { since } = self.spare_state else {
+            return self.assignment.side_by_side.is_none() || self.rest_of_canary().is_some();
+        };
+        // On a shared socket, the old instance may have answered all earlier probes.
+        let is_probed =
+            matches!(self.active.process, Process::Running { looked_at, .. } if looked_at > since);
+        self.spare_release() == self.wanted_spare(now) && (is_probed || !self.shares_socket())
+    }
+
+    /// Describes why the drain of the spare has taken too long, if it has.
+    pub(super) fn spare_obstacle(&self, at: Context<'_>) -> Option<String> {
+        let SpareState::Draining(drain) = self.spare_state else { return None };
+        let Progress::Stuck(obstacle) = drain.progress else { return None };
+        let (timeout, why) =
+            (self.drain_timeout(&self.spare, at), self.describe(obstacle, &self.spare));
+        Some(format!("the old instance is not drained within {timeout:?}: {why}"))
+    }
+
+    /// Returns when the spare slot must be checked again.
+    pub(super) fn spare_due(&self, now: Instant) -> Option<Instant> {
+        let is_busy =
+            self.spare_release().is_some() || matches!(self.state, ServiceState::Preparing { .. });
+        is_busy.then(|| now.after(CHECK_EVERY))
+    }
+
+    pub(super) fn spare_report(&self, now: Instant) -> Option<SpareReport> {
+        let release = self.spare_release()?;
+        let proven_at =
+            self.spare.ready_since().map(|ready| ready.after(self.assignment.min_healthy));
+        let condition = match self.spare_state {
+            SpareState::Retiring => Condition::Moving { step: "stopping".to_owned() },
+            _ if proven_at.is_some() && self.awaits_visit(&self.spare) => {
+                Condition::Moving { step: self.spare.visitor.step() }
+            }
+            _ => self.spare.condition(now, proven_at),
+        };
+        Some(SpareReport { release, condition, in_use: self.spare_state == SpareState::InUse })
+    }
+}

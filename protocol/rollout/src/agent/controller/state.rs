@@ -1,0 +1,210 @@
+//! States of a service controller, and every transition between them.
+//!
+//! ```text
+//! Steady → Asking → Recording → Draining → Stopping → Recording → Starting → Probing → Steady
+//!                                   ╰──────────────╴ Failed ╶───────────────────╯
+//! side by side:     Recording → Preparing → Recording → Probing → Steady
+//! ```
+//! [`ServiceState::may_become`] has the complete list. Every change of state passes [`ServiceController::enter`].
+
+use baton_base::assertion;
+use baton_base::backoff::Backoff;
+use baton_base::id::{Nonce, PermitId};
+use baton_base::time::Instant;
+
+use super::drain::Drain;
+use super::{Context, ServiceController};
+
+/// Step of a service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ServiceState {
+    /// Nothing is under way: the service is supervised, or waits for a permit.
+    Steady,
+    /// The holder of a permit asks the log whether it may begin.
+    Asking {
+        permit: PermitId,
+        nonce: Nonce,
+        /// Time of the first request under this permit.
+        first: Instant,
+        /// Time of the first request with this nonce.
+        since: Instant,
+        again_at: Instant,
+        /// Rejections by the leader.
+        rejections: Backoff,
+    },
+    /// The journal is on its way to the disk.
+    Recording(AfterRecording),
+    /// The target release starts in the spare slot, and has to prove there that it is ready.
+    Preparing {
+        since: Instant,
+        /// Whether the slot is free of the instance that it had before.
+        cleared: bool,
+    },
+    /// The balancers send no new requests, and running ones end.
+    Draining(Drain),
+    Stopping,
+    /// The slot is drained, and waits for its new port, or until the server has left the group.
+    Vacant,
+    Starting,
+    /// The target release runs, and has to prove that it is ready.
+    Probing {
+        since: Instant,
+        /// Whether it was ready for long enough. The log does not know it yet.
+        proven: bool,
+    },
+    /// The holder could not bring the target release into service.
+    Failed {
+        reason: String,
+        /// Whether the log has the failure. When the log forgets it again, the holder tries once more.
+        told: bool,
+    },
+}
+
+/// Step that follows once the journal is on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AfterRecording {
+    /// Ask whether the permit may begin.
+    Ask,
+    /// Count the running release as the installed one.
+    Adopt,
+    /// Take the first disruptive step.
+    Move {
+        asked_at: Instant,
+        /// Whether nothing was moved before, in any incarnation.
+        untouched: bool,
+    },
+    /// Start the release that the journal names.
+    Start,
+    /// Send traffic to the slot that the journal names.
+    Shift,
+}
+
+impl ServiceState {
+    /// Returns whether `next` may follow. The holder of a permit reaches the disruptive states only through
+    /// [`AfterRecording::Move`]. A new member needs no permit, and stops or starts its service from `Steady`.
+    fn may_become(&self, next: &Self) -> bool {
+        use AfterRecording::{Adopt, Ask, Move, Shift, Start};
+        let next_is_steady = matches!(next, Self::Steady);
+        let replaces = matches!(
+            next,
+            Self::Preparing { .. }
+                | Self::Draining { .. }
+                | Self::Probing { .. }
+                | Self::Recording(Start)
+                | Self::Vacant
+        );
+        match self {
+            Self::Steady => {
+                let records = matches!(next, Self::Recording(Ask | Adopt | Start | Shift));
+                next_is_steady || records || matches!(next, Self::Asking { .. } | Self::Stopping)
+            }
+            Self::Asking { .. } => {
+                next_is_steady || matches!(next, Self::Asking { .. } | Self::Recording(Move { .. }))
+            }
+            Self::Recording(Ask | Adopt) => next_is_steady,
+            Self::Recording(Move { .. }) => next_is_steady || replaces,
+            Self::Recording(Start) => next_is_steady || matches!(next, Self::Starting),
+            Self::Recording(Shift) => next_is_steady || matches!(next, Self::Probing { .. }),
+            Self::Preparing { .. } => {
+                next_is_steady
+                    || replaces
+                    || matches!(next, Self::Recording(Shift) | Self::Failed { .. })
+            }
+            Self::Draining { .. } => {
+                next_is_steady || replaces || matches!(next, Self::Stopping | Self::Failed { .. })
+            }
+            Self::Stopping => matches!(next, Self::Recording(Start) | Self::Vacant),
+            Self::Vacant => next_is_steady || replaces,
+            Self::Starting => {
+                next_is_steady || matches!(next, Self::Probing { .. } | Self::Failed { .. })
+            }
+            Self::Probing { .. } | Self::Failed { .. } => {
+                next_is_steady || replaces || matches!(next, Self::Failed { .. })
+            }
+        }
+    }
+
+    /// Whether only the holder of a permit that has begun can be in this state.
+    pub(super) fn is_under_permit(&self) -> bool {
+        matches!(
+            self,
+            Self::Preparing { .. }
+                | Self::Draining { .. }
+                | Self::Probing { .. }
+                | Self::Failed { .. }
+                | Self::Vacant
+        )
+    }
+
+    /// Whether the service is meant to run, so that its end is a failure.
+    pub(super) fn is_to_run(&self) -> bool {
+        match self {
+            Self::Steady
+            | Self::Asking { .. }
+            | Self::Recording(
+                AfterRecording::Ask | AfterRecording::Adopt | AfterRecording::Shift,
+            )
+            | Self::Preparing { .. }
+            | Self::Probing { .. }
+            | Self::Failed { .. } => true,
+            Self::Recording(AfterRecording::Move { .. } | AfterRecording::Start)
+            | Self::Draining { .. }
+            | Self::Stopping
+            | Self::Vacant
+            | Self::Starting => false,
+        }
+    }
+}
+
+impl ServiceController {
+    /// Takes every step that is due now.
+    pub fn advance(&mut self, at: Context<'_>) {
+        self.suspect(at);
+        self.follow_weight(at);
+        self.retarget(at);
+        self.follow_withdrawal(at);
+        self.follow_visit(at);
+        match self.state.clone() {
+            _ if self.awaits_correction(at) => self.follow_relapse(at),
+            ServiceState::Steady => self.steady(at),
+            ServiceState::Asking { .. } => self.asking(at),
+            ServiceState::Recording(AfterRecording::Ask) => self.recording_question(at),
+            ServiceState::Recording(AfterRecording::Adopt) => self.follow_readiness(at),
+            ServiceState::Recording(
+                AfterRecording::Move { .. } | AfterRecording::Start | AfterRecording::Shift,
+            ) => {}
+            ServiceState::Preparing { since, cleared } => self.preparing(at, since, cleared),
+            ServiceState::Draining(drain) => self.draining(at, drain),
+            ServiceState::Stopping => self.stopping(),
+            ServiceState::Vacant => self.vacant(at),
+            ServiceState::Starting => self.starting(at),
+            ServiceState::Probing { since, .. } => self.probing(at, since),
+            ServiceState::Failed { reason, told } => self.failed(at, reason, told),
+        }
+        self.follow_spare(at);
+        self.share_assets(at);
+        self.copy_ahead(at.library);
+        self.follow_hooks(at.now);
+        self.follow_files(at.library);
+        self.wake_at = self.next_wake(at);
+    }
+
+    /// Panics if the state contradicts the journal.
+    pub(in crate::agent) fn check(&self) {
+        assertion::holds(!self.state.is_under_permit() || self.journal.begun().is_some(), || {
+            format!("{} is in {:?} without a permit that has begun", self.group, self.state)
+        });
+        let records = matches!(self.state, ServiceState::Recording(_));
+        assertion::holds(!records || self.writes > 0, || {
+            format!("{} waits for a journal that is on disk", self.group)
+        });
+    }
+
+    /// Enters a state.
+    pub(super) fn enter(&mut self, next: ServiceState) {
+        assertion::holds(self.state.may_become(&next), || {
+            format!("the service of {} goes from {:?} to {next:?}", self.group, self.state)
+        });
+        self.state = next;
+    }
+}

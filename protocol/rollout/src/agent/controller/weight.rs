@@ -1,0 +1,52 @@
+//! Weight of the service in its balancers: full, unless the service is a canary.
+
+use crate::fleet::canary::{CanaryStage, Weight};
+use baton_base::mutant::{self, Mutant};
+
+use super::output::ServiceAction;
+use super::spare::SpareState;
+use super::{Context, ServiceController};
+
+impl ServiceController {
+    /// Continues with the weight of the previous incarnation. The log on this node's disk may be older than the rollout.
+    pub(super) fn restore_weight(&mut self) {
+        if !mutant::active(Mutant::WeightForgotten) {
+            self.set_weight(self.journal.weight);
+        }
+    }
+
+    /// Passes on the weight that follows from the log, once this incarnation knows the log.
+    pub(super) fn follow_weight(&mut self, at: Context<'_>) {
+        if at.incarnation.is_some() {
+            self.set_weight(self.assigned_weight());
+            if let Some(rest) = self.rest_of_canary().filter(|it| *it != self.spare.weight) {
+                self.spare.weight = rest;
+                self.outputs.push_back(self.spare.action(ServiceAction::SetWeight(rest)));
+            }
+        }
+    }
+
+    /// Returns the weight with which the spare serves those users of this server that the canary in the active slot is not to get.
+    pub(super) fn rest_of_canary(&self) -> Option<Weight> {
+        let is_stable = |stage: &CanaryStage| {
+            self.spare.process.release() == Some(stage.stable) && !self.spare.process.is_failing()
+        };
+        let rest = self.assignment.canary.filter(is_stable)?.rest;
+        rest.filter(|_| {
+            self.spare_state == SpareState::InUse && self.assigned_weight() < Weight::FULL
+        })
+    }
+
+    /// Returns the weight of the release that runs, or is about to.
+    pub(super) fn assigned_weight(&self) -> Weight {
+        let stage = self.assignment.canary.filter(|_| !mutant::active(Mutant::WeightIgnored));
+        let release = self.active.process.release().or(self.journal.installed);
+        stage.zip(release).map_or(Weight::FULL, |(stage, release)| stage.weight_of(release))
+    }
+
+    fn set_weight(&mut self, weight: Weight) {
+        if core::mem::replace(&mut self.active.weight, weight) != weight {
+            self.service(ServiceAction::SetWeight(weight));
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Workers of a service: processes of its release that get no requests.
+//!
+//! A permit closes only when they have run for `min_healthy`. A later failure is reported, but takes no server out of use: a
+//! broken queue would otherwise take down all web servers at once.
+
+use core::time::Duration;
+
+use crate::agent::report::Condition;
+use crate::agent::service::WorkerState;
+use crate::fleet::group::Standing;
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::text;
+use baton_base::time::Instant;
+
+use super::ServiceController;
+
+/// Health of the workers since their service has started.
+#[derive(Debug, Default)]
+pub(super) enum WorkerHealth {
+    /// They have run for long enough, or there are none.
+    #[default]
+    Proven,
+    Unproven {
+        running_since: Option<Instant>,
+        /// Last failure. A worker that crashes again and again also runs now and then.
+        failure: Option<String>,
+    },
+}
+
+impl WorkerHealth {
+    pub(super) fn observe(&mut self, now: Instant, state: &WorkerState, min_healthy: Duration) {
+        match (state, &mut *self) {
+            (WorkerState::Failed(reason), _) => {
+                *self = Self::Unproven {
+                    running_since: None,
+                    failure: Some(text::shorten(reason, REASON_BYTES_MAX)),
+                };
+            }
+            (WorkerState::Replacing, _) => {
+                *self = Self::Unproven { running_since: None, failure: self.failure() }
+            }
+            (WorkerState::Running, Self::Unproven { running_since, .. }) => {
+                if now.since(*running_since.get_or_insert(now)) >= min_healthy {
+                    *self = Self::Proven;
+                }
+            }
+            (WorkerState::Running, Self::Proven) => {}
+        }
+    }
+
+    /// Forgets a failure of workers that have been replaced since.
+    pub(super) fn forget_failure(&mut self) {
+        if let Self::Unproven { failure, .. } = self {
+            *failure = None;
+        }
+    }
+
+    pub(super) fn is_proven(&self) -> bool {
+        matches!(self, Self::Proven)
+    }
+
+    pub(super) fn failure(&self) -> Option<String> {
+        match self {
+            Self::Proven => None,
+            Self::Unproven { failure, .. } => failure.clone(),
+        }
+    }
+}
+
+/// Time within which a second failure shows that the workers keep failing.
+const REPEATS_WITHIN: Duration = Duration::from_secs(300);
+
+/// Failures of workers that run for a while in between. They are reported, and decide nothing.
+#[derive(Debug, Default)]
+pub(super) struct WorkerRelapses {
+    /// Last time at which they were seen to have failed.
+    failed_at: Option<Instant>,
+    has_run_since: bool,
+    /// Repeated failure, and the time until which the next one is to be expected.
+    repeated: Option<(String, Instant)>,
+}
+
+impl WorkerRelapses {
+    pub(super) fn observe(&mut self, now: Instant, state: &WorkerState) {
+        self.repeated.take_if(|(_, until)| now >= *until);
+        match state {
+            WorkerState::Failed(reason) => {
+                let run = self.failed_at.replace(now).map(|last| now.since(last));
+                if core::mem::take(&mut self.has_run_since)
+                    && let Some(run) = run.filter(|run| *run <= REPEATS_WITHIN)
+                {
+                    let reason = format!("again and again, {reason}");
+                    self.repeated =
+                        Some((text::shorten(&reason, REASON_BYTES_MAX), now.after(run * 2)));
+                }
+            }
+            WorkerState::Running => self.has_run_since = true,
+            WorkerState::Replacing => {}
+        }
+    }
+
+    pub(super) fn failure(&self) -> Option<String> {
+        self.repeated.as_ref().map(|(reason, _)| reason.clone())
+    }
+}
+
+impl ServiceController {
+    /// Returns the status of a new member whose workers are not proven. An installation has no permit that could fail.
+    pub(super) fn worker_condition(&self) -> Option<Condition> {
+        let workers = &self.active.workers;
+        let waits = self.assignment.standing == Standing::New && !workers.is_proven();
+        waits.then(|| {
+            workers.failure().map_or(Condition::Settling, |reason| Condition::Dead { reason })
+        })
+    }
+}

@@ -1,0 +1,250 @@
+//! Part of the log that concerns one node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::agent::controller::{Access, Assignment, HeldPermit};
+use crate::agent::gates::GatedStages;
+use crate::agent::maintenance::HeldMaintenance;
+use crate::agent::retention::History;
+use crate::agent::task::HeldTask;
+use crate::agent::visit::VisitRule;
+use crate::agent::worker_orders::{Orders, WorkerOrder};
+use crate::fleet::Fleet;
+use crate::fleet::group::{Group, GroupMember, Standing};
+use crate::fleet::job::{OpenRun, RunId};
+use crate::fleet::maintenance::Maintenance;
+use crate::fleet::permit::{Permit, RolloutStep};
+use crate::fleet::rollout::Rollout;
+use baton_base::id::{GroupName, Incarnation, NodeId, PermitId, ReleaseId};
+use baton_base::level::Level;
+use baton_base::mutant::{self, Mutant};
+use baton_mesh::signed_header::SignedHeader;
+
+/// Part of the replicated state that concerns one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DesiredState {
+    /// Last confirmed incarnation of the node; `None` while it is not a member.
+    pub incarnation: Option<Incarnation>,
+    /// Releases that only removed groups have had.
+    pub abandoned: Vec<ReleaseId>,
+    /// Level of the mesh.
+    pub level: Level,
+    /// Assignment of the node in each of its groups.
+    pub assignments: BTreeMap<GroupName, Assignment>,
+    /// Open permit for maintenance of the node.
+    pub maintenance: Option<HeldMaintenance>,
+    /// Open permit for a task that the node runs.
+    pub task: Option<HeldTask>,
+    /// Runs of jobs that the leader has given to the node.
+    pub runs: BTreeMap<RunId, OpenRun>,
+    /// Last runs of the node that the log has as interrupted.
+    pub interrupted: BTreeSet<RunId>,
+    /// Removed groups whose services the node must stop.
+    pub removed: BTreeSet<GroupName>,
+    /// Releases that each of these groups has had. The newest of the same services are fetched in advance.
+    pub histories: BTreeMap<GroupName, History>,
+    /// Releases that these groups run, roll out or may go back to.
+    pub wanted: BTreeMap<ReleaseId, SignedHeader>,
+    /// Releases from before this log. The node keeps those that it has, and gives them their new signatures.
+    pub inherited: BTreeMap<ReleaseId, SignedHeader>,
+    /// Stages whose gates are to be measured, if the node can measure any.
+    pub gated: GatedStages,
+    /// Limits for the workers of each group.
+    pub workers: Orders,
+}
+
+impl DesiredState {
+    /// Extracts the state that concerns `node`.
+    pub fn of(fleet: &Fleet, node: NodeId) -> Self {
+        let incarnation = fleet.members().get(&node).map(|it| it.incarnation);
+        let maintenance = fleet.permit_of(node).and_then(|permit| {
+            let is_upgrade = permit.maintenance()?.is_upgrade();
+            let Maintenance { state, ill_in, .. } = permit.maintenance()?.clone();
+            Some(HeldMaintenance {
+                permit: permit.id,
+                phase: permit.phase,
+                state,
+                ill_in,
+                is_upgrade,
+            })
+        });
+        let task = fleet.permits_of(node).find_map(|permit| {
+            Some(HeldTask { permit: permit.id, phase: permit.phase, run: permit.task()?.clone() })
+        });
+        let mut desired =
+            Self { incarnation, level: fleet.level(), maintenance, ..Self::default() };
+        desired.runs = fleet.open_runs().filter(|(_, run)| run.node == node).collect();
+        let of_runs = desired.runs.values().map(|run| run.release);
+        let in_use = of_runs.chain(task.as_ref().map(|task| task.run.release));
+        let signed = |id| Some((id, fleet.releases().get(&id)?.signed.clone()));
+        desired.wanted = in_use.filter_map(signed).collect();
+        let removed = fleet.uncleared_groups().filter(|(_, left)| left.contains(&node));
+        desired.removed = removed.map(|(name, _)| name.clone()).collect();
+        desired.abandoned = fleet.abandoned().to_vec();
+        desired.task = task;
+        desired.inherited = fleet.inherited().map(|(id, it)| (id, it.signed.clone())).collect();
+        desired.workers =
+            desired.removed.iter().map(|name| (name.clone(), WorkerOrder::default())).collect();
+        for (name, group) in fleet.groups() {
+            desired.workers.extend(WorkerOrder::of(group, node).map(|order| (name.clone(), order)));
+            for job in group.timetable.jobs.values() {
+                desired.interrupted.extend(job.interrupted_on(node).map(|due| job.id(name, due)));
+            }
+            if let Some(member) = group.members.get(&node) {
+                desired.add(fleet, (name, group), (node, member));
+            }
+        }
+        desired
+    }
+
+    /// Returns the releases that the node is to start, each with its permit. A new member needs none, and one that waits for its turn has none yet.
+    pub(super) fn starts(&self) -> BTreeSet<(Option<PermitId>, ReleaseId)> {
+        let start = |it: &Assignment| match &it.held {
+            Some(held) => Some((Some(held.id), held.release)),
+            None => it
+                .installable
+                .filter(|_| it.standing == Standing::New)
+                .or(it.upcoming)
+                .map(|it| (None, it)),
+        };
+        let task = self.task.as_ref().map(|task| (Some(task.permit), task.run.release));
+        self.assignments.values().filter_map(start).chain(task).collect()
+    }
+
+    fn add(
+        &mut self,
+        fleet: &Fleet,
+        (name, group): (&GroupName, &Group),
+        (node, member): (NodeId, &GroupMember),
+    ) {
+        let permit = fleet.permit_in(name, node);
+        let held = permit.and_then(|permit| Some((permit, permit.step()?)));
+        let held = held.filter(|(_, step)| step.group == *name);
+        let assignment = Assignment {
+            standing: member.standing,
+            installable: group.installable(),
+            wanted: fleet.wanted_release(name, node),
+            target: group.active().and_then(Rollout::target),
+            upcoming: upcoming(fleet, (name, group), member)
+                .filter(|_| held.is_none() && permit.is_none_or(|own| own.task().is_none())),
+            last_rollout: group.last_rollout(),
+            min_healthy: fleet.min_healthy(group),
+            goes_back: fleet.is_on_way_back(group),
+            shares_failures: fleet.level() >= Level::FOURTH && group.members.len() > 1,
+            is_last: is_last(fleet, group, node),
+            attempt: group.active().map(|active| (active.id, active.resumed)),
+            held: held.map(|(permit, step)| held_permit(group, permit, step)),
+            watched: group.is_watched(),
+            is_behind: group.behind().is_some(),
+            is_retry: group.is_retrying(),
+            may_be_down: group.policy.max_unavailable.allow_downtime
+                || (group.has_consent(fleet.level()) && group.counted().count() == 1),
+            has_hooks: false,
+            mixes_files: group.members.len() > 1
+                && (!group.has_balancer_site() || group.switches_files),
+            has_port: false,
+            persist: Vec::new(),
+            side_by_side: None,
+            moving_slots: [false; 2],
+            loses_second: group
+                .settings
+                .definition
+                .as_ref()
+                .is_some_and(|definition| definition.layout.second_port.is_none()),
+            leaves: group.lets_leave(node),
+            running: member.running,
+            standby: group.standby(),
+            assets_of: group.active().and_then(|rollout| fleet.assets_to_share(rollout)),
+            canary: group.canary_stage(),
+            outdated: member.outdated.clone(),
+            settings: fleet.wanted_settings(name, node),
+            access: match group.settings.is_open_to(node) {
+                true => fleet.lack(group, node).map_or(Access::Open, Access::Held),
+                false if fleet.may_read(name, node) => Access::Awaited,
+                false => Access::Denied,
+            },
+            visit: visit_rule(fleet, group, held.map(|(permit, _)| permit)),
+            site: group.rollouts.iter().rev().find_map(|it| it.findings.site.clone()),
+        };
+        let active = group.active();
+        let of_rollout = active.map(|it| [Some(it.release), it.previous]).into_iter().flatten();
+        let all = of_rollout.chain([group.stable, held.map(|(_, step)| step.release)]);
+        for id in all.flatten() {
+            if let Some(release) = fleet.releases().get(&id) {
+                self.wanted.insert(id, release.signed.clone());
+            }
+        }
+        self.assignments.insert(name.clone(), assignment);
+        // Until its first rollout, a group is assumed to run the service of the same name.
+        let service = group.service.clone().or_else(|| name.as_str().parse().ok());
+        let history = service.map(|service| (name.clone(), History::of(group, service)));
+        self.histories.extend(history);
+    }
+}
+
+/// Returns whether all other members are new, absent or in maintenance (rule Last server of `docs/safety.md`).
+fn is_last(fleet: &Fleet, group: &Group, node: NodeId) -> bool {
+    let may_serve = |(other, member): (&NodeId, &GroupMember)| {
+        *other != node
+            && matches!(member.standing, Standing::Counted | Standing::Quarantined)
+            && !fleet
+                .permits_of(*other)
+                .any(|permit| permit.maintenance().is_some() && permit.has_begun())
+    };
+    fleet.level() >= Level::FOURTH
+        && group.present().any(|present| present == node)
+        && !group.members.iter().any(may_serve)
+        && !mutant::active(Mutant::LastServerLeaves)
+}
+
+/// Returns the weight of the visit. The permit of an aborted rollout keeps its rule, so that an abort lets no failed instance in.
+fn visit_rule(fleet: &Fleet, group: &Group, held: Option<&Permit>) -> VisitRule {
+    let rollout =
+        group.rollouts.iter().next_back().filter(|it| held.is_some() || !it.phase.is_over());
+    match rollout {
+        _ if fleet.level() < Level::FIFTH || group.is_going_back() => VisitRule::Off,
+        // A page would reach the database that a person works on.
+        _ if group.maintenance().is_some() => VisitRule::Off,
+        Some(it) if it.is_back() || held.is_some_and(|permit| it.is_control(permit)) => {
+            VisitRule::Off
+        }
+        Some(it) if it.skips_guard || group.policy.error_guard_off => VisitRule::Warns,
+        Some(_) => VisitRule::Decides,
+        None => VisitRule::Off,
+    }
+}
+
+fn held_permit(group: &Group, permit: &Permit, step: &RolloutStep) -> HeldPermit {
+    let active = group.active().filter(|active| active.id == step.rollout);
+    let may_start = active.is_some_and(Rollout::may_start);
+    HeldPermit {
+        id: permit.id,
+        rollout: step.rollout,
+        release: step.release,
+        phase: permit.phase,
+        failed: step.failure.is_some(),
+        may_start,
+        prepares: step.prepares && !mutant::active(Mutant::ShiftBeforeSwitch),
+        restart: active.is_some_and(Rollout::renews),
+        goes_back: group.returns_to().is_some(),
+    }
+}
+
+/// Returns the release under way that a member is still to start, once a task or another member has had its turn. Before that,
+/// the first member would only be held up by work ahead.
+fn upcoming(
+    fleet: &Fleet,
+    (name, group): (&GroupName, &Group),
+    member: &GroupMember,
+) -> Option<ReleaseId> {
+    let target = group
+        .active()?
+        .target()
+        .filter(|it| member.running.is_some_and(|running| running != *it))?;
+    let mut steps = fleet.permits_in(name).filter_map(|permit| permit.step());
+    let has_begun = steps.any(|step| step.group == *name && step.release == target)
+        || fleet.task_permit(name).is_some()
+        || group.active()?.tasks.iter().any(|task| task.permit.is_some())
+        || group.members.values().any(|it| it.running == Some(target));
+    has_begun.then_some(target)
+}

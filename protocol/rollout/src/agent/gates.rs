@@ -1,0 +1,226 @@
+//! Gates that this node measures while rollouts wait for them.
+
+use core::fmt;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::fleet::gate::GatedStage;
+use baton_base::id::{GateName, GroupName, Round};
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::text;
+use baton_base::time::Instant;
+
+/// Pause between two measurements of a gate.
+const MEASURE_EVERY: Duration = Duration::from_secs(5);
+
+/// Measurement that the runtime makes. It answers with the result within a time limit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Measurement {
+    /// Group whose rollout waits.
+    pub group: GroupName,
+    /// Gate to measure.
+    pub gate: GateName,
+    /// Stage that the result is for.
+    pub stage: GatedStage,
+    /// Time for which all servers of the stage have run the release, as far as this node knows. Older data says nothing
+    /// about the release.
+    pub age: Duration,
+    /// Number that no other measurement of this node has.
+    pub number: u64,
+}
+
+/// Result of a measurement.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GateResult {
+    /// The release passes.
+    Passed {
+        /// Description of what was found.
+        finding: String,
+    },
+    /// The release fails.
+    Failed {
+        /// Description of what was found.
+        finding: String,
+    },
+    /// Nothing was found that speaks for or against the release.
+    Inconclusive {
+        /// Cause.
+        reason: String,
+    },
+}
+
+impl GateResult {
+    /// Shortens the description, so that it fits into a report.
+    fn shortened(self) -> Self {
+        let shorten = |text: String| text::shorten(&text, REASON_BYTES_MAX);
+        match self {
+            Self::Passed { finding } => Self::Passed { finding: shorten(finding) },
+            Self::Failed { finding } => Self::Failed { finding: shorten(finding) },
+            Self::Inconclusive { reason } => Self::Inconclusive { reason: shorten(reason) },
+        }
+    }
+}
+
+impl fmt::Display for GateResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Passed { finding } => write!(f, "passed: {finding}"),
+            Self::Failed { finding } => write!(f, "failed: {finding}"),
+            Self::Inconclusive { reason } => write!(f, "inconclusive: {reason}"),
+        }
+    }
+}
+
+/// Progress of one gate on this node, as reported.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GateReading {
+    /// Stage that is measured.
+    pub stage: GatedStage,
+    /// Last result, with the last round in which the node had been asked before that measurement began.
+    pub last: Option<(Round, GateResult)>,
+}
+
+/// Readings of each gate that a node can measure, by the group whose rollout waits.
+pub type GateReadings = BTreeMap<GateName, BTreeMap<GroupName, GateReading>>;
+
+/// Stage of each group whose rollout waits for gates, with these.
+pub type GatedStages = BTreeMap<GroupName, (GatedStage, Vec<GateName>)>;
+
+/// Measurements of this node.
+#[derive(Debug)]
+pub(super) struct GateMonitor {
+    /// Gates that this node can measure.
+    gates: BTreeSet<GateName>,
+    progress: BTreeMap<(GateName, GroupName), Progress>,
+    last_number: u64,
+}
+
+#[derive(Debug)]
+struct Progress {
+    reading: GateReading,
+    /// Time at which the stage was complete.
+    since: Instant,
+    /// Number of the measurement in progress, and the last round before it.
+    measuring: Option<(u64, Round)>,
+    /// Time of the next measurement.
+    due: Instant,
+}
+
+impl GateMonitor {
+    pub(super) fn new(gates: BTreeSet<GateName>) -> Self {
+        Self { gates, progress: BTreeMap::new(), last_number: 0 }
+    }
+
+    /// Follows the log. The results for a stage that is over are forgotten.
+    pub(super) fn follow(&mut self, now: Instant, stages: &GatedStages) {
+        let mut before = core::mem::take(&mut self.progress);
+        for (group, (stage, gates)) in stages {
+            for gate in gates.iter().filter(|gate| self.gates.contains(gate)) {
+                let key = (gate.clone(), group.clone());
+                let known = before.remove(&key).filter(|known| known.reading.stage == *stage);
+                let reading = GateReading { stage: *stage, last: None };
+                let new = || Progress { reading, since: now, measuring: None, due: now };
+                self.progress.insert(key, known.unwrap_or_else(new));
+            }
+        }
+    }
+
+    /// Returns the next measurement that is due. `round` is the last one in which this node was asked.
+    pub(super) fn poll_measurement(&mut self, now: Instant, round: Round) -> Option<Measurement> {
+        let mut progress = self.progress.iter_mut();
+        let is_due = |it: &Progress| it.measuring.is_none() && it.due <= now;
+        let ((gate, group), due) = progress.find(|(_, it)| is_due(it))?;
+        self.last_number += 1;
+        let number = self.last_number;
+        due.measuring = Some((number, round));
+        let (gate, group, stage) = (gate.clone(), group.clone(), due.reading.stage);
+        Some(Measurement { group, gate, stage, age: now.since(due.since), number })
+    }
+
+    /// Takes the result of a measurement. Its stage may be over by now, or have begun anew with more servers.
+    pub(super) fn measured(&mut self, now: Instant, of: Measurement, result: GateResult) {
+        let progress = self.progress.get_mut(&(of.gate, of.group));
+        let awaited = progress.and_then(|it| Some((it.measuring?, it)));
+        let Some(((_, round), progress)) = awaited.filter(|((number, _), _)| *number == of.number)
+        else {
+            return;
+        };
+        progress.measuring = None;
+        progress.reading.last = Some((round, result.shortened()));
+        progress.due = now.after(MEASURE_EVERY);
+    }
+
+    /// Returns the readings of all gates that this node can measure.
+    pub(super) fn readings(&self) -> GateReadings {
+        let gates = self.gates.iter().map(|gate| (gate.clone(), BTreeMap::new()));
+        let mut readings: GateReadings = gates.collect();
+        for ((gate, group), progress) in &self.progress {
+            let of_gate = readings.entry(gate.clone()).or_default();
+            of_gate.insert(group.clone(), progress.reading.clone());
+        }
+        readings
+    }
+
+    /// Returns when the next measurement is due.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        let waiting = self.progress.values().filter(|it| it.measuring.is_none());
+        waiting.map(|it| it.due).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use baton_base::id::{LogIndex, RolloutId, Term};
+
+    fn stages(stage: usize) -> GatedStages {
+        let (group, gate) = ("web".parse().unwrap(), "errors".parse().unwrap());
+        let stage = GatedStage { rollout: RolloutId(LogIndex(7)), stage, resumed: 0 };
+        [(group, (stage, vec![gate, "unknown".parse().unwrap()]))].into()
+    }
+
+    fn round(number: u64) -> Round {
+        Round { term: Term(1), number }
+    }
+
+    fn passed() -> GateResult {
+        GateResult::Passed { finding: "0.001".to_owned() }
+    }
+
+    fn last(monitor: &GateMonitor) -> Option<(Round, GateResult)> {
+        monitor.readings().values().flat_map(BTreeMap::values).next()?.last.clone()
+    }
+
+    #[test]
+    fn a_gate_is_measured_again_after_a_pause_and_one_at_a_time() {
+        let mut monitor = GateMonitor::new(["errors".parse().unwrap()].into());
+        let now = Instant::ZERO;
+        assert_eq!(monitor.poll_measurement(now, round(1)), None);
+        monitor.follow(now, &stages(0));
+        let first = monitor.poll_measurement(now, round(1)).unwrap();
+        assert_eq!(monitor.poll_measurement(now, round(2)), None);
+        monitor.measured(now, first, passed());
+        assert_eq!(last(&monitor), Some((round(1), passed())));
+        assert_eq!(monitor.poll_measurement(now, round(2)), None);
+        let later = now.after(MEASURE_EVERY);
+        assert_eq!(monitor.poll_timeout(), Some(later));
+        assert_eq!(monitor.poll_measurement(later, round(8)).unwrap().age, MEASURE_EVERY);
+    }
+
+    #[test]
+    fn a_late_result_says_nothing_about_a_stage_that_has_begun_anew() {
+        let mut monitor = GateMonitor::new(["errors".parse().unwrap()].into());
+        let now = Instant::ZERO;
+        monitor.follow(now, &stages(0));
+        let first = monitor.poll_measurement(now, round(1)).unwrap();
+        monitor.follow(now, &GatedStages::new());
+        monitor.follow(now, &stages(0));
+        let second = monitor.poll_measurement(now, round(1)).unwrap();
+        monitor.measured(now, first, passed());
+        assert_eq!(last(&monitor), None, "another server has joined the stage meanwhile");
+        monitor.measured(now, second, passed());
+        assert!(last(&monitor).is_some());
+    }
+}

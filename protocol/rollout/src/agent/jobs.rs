@@ -1,0 +1,271 @@
+//! Runs of jobs that this server has. Each is started at most once, whatever happens to the daemon.
+//!
+//! The holder asks the log to begin, with a nonce of its own, and starts the job only if the log shows this nonce in time. Any other
+//! nonce is that of an earlier daemon, which may have started the job.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::agent::controller::permit::ECHO_MAX;
+use crate::agent::controller::timing::REPEAT;
+use crate::fleet::job::{JobCommand, OpenRun, RunId, RunReport};
+use crate::fleet::task::TaskOutcome;
+use baton_base::id::{Nonce, ReleaseId};
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+
+/// Action of the runtime for a run of a job. The runtime answers with the result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobAction {
+    /// Run the job from this release.
+    Start(RunId, ReleaseId),
+    /// Find out how the run ends or has ended. An earlier daemon may have started it.
+    Find(RunId, ReleaseId),
+}
+
+/// Processes that a run has started, and that outlive its main process. They keep no further run from beginning.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Leftover {
+    /// Run that has started them.
+    pub run: RunId,
+    /// Release whose files they use.
+    pub release: ReleaseId,
+    /// Reason why they were killed; `None` while they may run.
+    pub killed: Option<String>,
+}
+
+/// Outputs of the holder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum JobOutput {
+    Act(JobAction),
+    /// Command for the leader. It may be lost or refused silently, and is repeated.
+    Propose(JobCommand),
+}
+
+#[derive(Clone, Debug)]
+enum State {
+    /// The holder has asked nothing yet, or has given up its last request.
+    Idle,
+    /// The holder has asked to begin since this time.
+    Asking(Nonce, Instant),
+    /// The runtime was told to start or to find the job.
+    Ordered(Nonce),
+    /// The job has ended, and the log does not know yet.
+    Ended(Nonce, TaskOutcome),
+}
+
+#[derive(Debug)]
+struct Held {
+    run: OpenRun,
+    state: State,
+    repeat_at: Instant,
+}
+
+/// Holder of the runs that the leader has given to this node.
+#[derive(Debug)]
+pub(super) struct JobHolder {
+    held: BTreeMap<RunId, Held>,
+    /// The nonces of this daemon are above the first one, up to the last one.
+    first_nonce: Nonce,
+    last_nonce: Nonce,
+    leftovers: Vec<Leftover>,
+    /// Time of the next report of killed processes; `None` if the log has them all.
+    tell_at: Option<Instant>,
+    outputs: VecDeque<JobOutput>,
+}
+
+impl JobHolder {
+    /// Creates a holder whose requests have higher numbers than `nonce`, which is random.
+    pub(super) fn new(nonce: Nonce) -> Self {
+        Self {
+            held: BTreeMap::new(),
+            first_nonce: nonce,
+            last_nonce: nonce,
+            leftovers: Vec::new(),
+            tell_at: None,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Follows the log.
+    pub(super) fn follow(&mut self, now: Instant, runs: &BTreeMap<RunId, OpenRun>) {
+        self.held.retain(|id, _| runs.contains_key(id));
+        for (id, run) in runs {
+            let new = Held { run: *run, state: State::Idle, repeat_at: now };
+            let held = self.held.entry(id.clone()).or_insert(new);
+            if held.run != *run {
+                (held.run, held.repeat_at) = (*run, now);
+            }
+        }
+    }
+
+    /// Takes every step that is due. A run waits until `can_start` allows its release.
+    pub(super) fn advance(&mut self, now: Instant, can_start: impl Fn(ReleaseId) -> bool) {
+        for (id, held) in self.held.iter_mut().filter(|(_, held)| now >= held.repeat_at) {
+            held.repeat_at = now.after(REPEAT);
+            if matches!(held.state, State::Asking(_, since) if now.since(since) > ECHO_MAX) {
+                held.state = State::Idle;
+            }
+            let release = held.run.release;
+            let report = |nonce, it| JobOutput::Propose(JobCommand::Report(id.clone(), nonce, it));
+            let is_own = |nonce| self.first_nonce < nonce && nonce <= self.last_nonce;
+            let output = match (held.state.clone(), held.run.begun) {
+                (State::Ordered(_), _) => continue,
+                (State::Ended(nonce, outcome), _) => report(nonce, RunReport::End(outcome)),
+                (State::Asking(nonce, _), None) => report(nonce, RunReport::Begin),
+                (State::Idle, None) if !can_start(release) => continue,
+                (State::Idle, None) => {
+                    self.last_nonce = self.last_nonce.next();
+                    held.state = State::Asking(self.last_nonce, now);
+                    report(self.last_nonce, RunReport::Begin)
+                }
+                (State::Asking(nonce, _), Some(begun)) if nonce == begun => {
+                    held.state = State::Ordered(begun);
+                    JobOutput::Act(JobAction::Start(id.clone(), release))
+                }
+                // The leader counts the job's timeout from this entry on. A late start could overlap with the next run.
+                (_, Some(begun)) if is_own(begun) => report(begun, RunReport::Return),
+                (_, Some(begun)) => {
+                    held.state = State::Ordered(begun);
+                    let forgets = mutant::active(Mutant::JobForgotten);
+                    let action = if forgets { JobAction::Start } else { JobAction::Find };
+                    JobOutput::Act(action(id.clone(), release))
+                }
+            };
+            self.outputs.push_back(output);
+        }
+    }
+
+    /// Takes all leftovers that the runtime knows. It lists killed ones for a few minutes.
+    pub(super) fn take_leftovers(&mut self, leftovers: Vec<Leftover>) {
+        self.leftovers = leftovers;
+    }
+
+    /// Returns the releases whose files the leftovers need.
+    pub(super) fn needs(&self) -> impl Iterator<Item = ReleaseId> {
+        self.leftovers.iter().filter(|it| it.killed.is_none()).map(|it| it.release)
+    }
+
+    /// Reports the killed leftovers, until the log has their runs among the `interrupted` ones.
+    pub(super) fn report_killed(&mut self, now: Instant, interrupted: &BTreeSet<RunId>) {
+        let untold = self.leftovers.iter().filter(|it| !interrupted.contains(&it.run));
+        let report = |it: &Leftover| {
+            let report = RunReport::Killed((it.release, it.killed.clone()?));
+            Some(JobOutput::Propose(JobCommand::Report(it.run.clone(), Nonce::default(), report)))
+        };
+        let reports = Vec::from_iter(untold.filter_map(report));
+        if reports.is_empty() {
+            self.tell_at = None;
+        } else if self.tell_at.is_none_or(|at| now >= at) {
+            self.tell_at = Some(now.after(REPEAT));
+            self.outputs.extend(reports);
+        }
+    }
+
+    /// Takes the result of a run.
+    pub(super) fn ended(&mut self, now: Instant, id: &RunId, outcome: &TaskOutcome) {
+        if let Some(held) = self.held.get_mut(id)
+            && let State::Ordered(nonce) = held.state
+        {
+            (held.state, held.repeat_at) = (State::Ended(nonce, outcome.shortened()), now);
+        }
+    }
+
+    pub(super) fn poll_output(&mut self) -> Option<JobOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// Returns when [`JobHolder::advance`] has something to do without any input.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        let waiting = self.held.values().filter(|held| !matches!(held.state, State::Ordered(_)));
+        waiting.map(|held| held.repeat_at).chain(self.tell_at).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use super::*;
+    use baton_base::id::NodeId;
+    use baton_base::time::UnixTime;
+
+    const RELEASE: ReleaseId = ReleaseId([1; 32]);
+
+    fn id() -> RunId {
+        RunId { group: "web".parse().unwrap(), job: "mail".parse().unwrap(), due: UnixTime(60) }
+    }
+
+    /// Shows the holder a state of the log at a second, and returns what it does.
+    fn shown(holder: &mut JobHolder, second: u64, begun: Option<u64>) -> Vec<JobOutput> {
+        let (node, timeout, begun) = (NodeId([1; 32]), Duration::ZERO, begun.map(Nonce));
+        let run = OpenRun { due: id().due, node, release: RELEASE, timeout, begun };
+        let now = Instant::ZERO.after(Duration::from_secs(second));
+        holder.follow(now, &[(id(), run)].into());
+        holder.advance(now, |_| true);
+        core::iter::from_fn(|| holder.poll_output()).collect()
+    }
+
+    fn says(nonce: u64, report: RunReport) -> [JobOutput; 1] {
+        [JobOutput::Propose(JobCommand::Report(id(), Nonce(nonce), report))]
+    }
+
+    #[test]
+    fn a_run_starts_once_and_its_result_is_repeated_until_the_log_has_it() {
+        let mut holder = JobHolder::new(Nonce(100));
+        assert_eq!(shown(&mut holder, 0, None), says(101, RunReport::Begin));
+        assert_eq!(
+            shown(&mut holder, 0, Some(101)),
+            [JobOutput::Act(JobAction::Start(id(), RELEASE))]
+        );
+        assert_eq!(shown(&mut holder, 9, Some(101)), []);
+        holder.ended(Instant::ZERO, &id(), &TaskOutcome::Succeeded);
+        for second in [10, 12] {
+            let end = RunReport::End(TaskOutcome::Succeeded);
+            assert_eq!(shown(&mut holder, second, Some(101)), says(101, end));
+        }
+    }
+
+    #[test]
+    fn leftovers_keep_their_release_and_their_death_is_reported_until_the_log_has_it() {
+        let mut holder = JobHolder::new(Nonce(100));
+        let mut told = |killed: Option<&str>, second, interrupted: &[RunId]| {
+            holder.take_leftovers(vec![Leftover {
+                run: id(),
+                release: RELEASE,
+                killed: killed.map(str::to_owned),
+            }]);
+            holder.report_killed(
+                Instant::ZERO.after(Duration::from_secs(second)),
+                &interrupted.iter().cloned().collect(),
+            );
+            (
+                holder.needs().count(),
+                core::iter::from_fn(|| holder.poll_output()).count(),
+                holder.poll_timeout().is_some(),
+            )
+        };
+        assert_eq!(told(None, 0, &[]), (1, 0, false));
+        assert_eq!(told(Some("late"), 10, &[]), (0, 1, true));
+        assert_eq!(told(Some("late"), 10, &[]), (0, 0, true));
+        assert_eq!(told(Some("late"), 20, &[]), (0, 1, true));
+        assert_eq!(told(Some("late"), 30, &[id()]), (0, 0, false));
+    }
+
+    #[test]
+    fn a_late_answer_starts_nothing_and_the_run_is_handed_back() {
+        let mut holder = JobHolder::new(Nonce(100));
+        shown(&mut holder, 0, None);
+        assert_eq!(shown(&mut holder, 6, Some(101)), says(101, RunReport::Return));
+        assert_eq!(shown(&mut holder, 6, None), says(102, RunReport::Begin));
+    }
+
+    #[test]
+    fn a_restarted_daemon_looks_for_the_run_and_never_starts_it_again() {
+        let mut holder = JobHolder::new(Nonce(100));
+        shown(&mut holder, 0, None);
+        assert_eq!(
+            shown(&mut holder, 1, Some(7)),
+            [JobOutput::Act(JobAction::Find(id(), RELEASE))]
+        );
+    }
+}

@@ -1,0 +1,48 @@
+//! On-disk state of the agent for one group, with which it repeats interrupted steps after a crash.
+
+use serde::{Deserialize, Serialize};
+
+use crate::fleet::canary::Weight;
+use crate::slot::Slot;
+use baton_base::codec::Field;
+use baton_base::id::{Incarnation, PermitId, ReleaseId};
+
+/// Progress of a service, written before the step that it describes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Journal {
+    /// Release that the service was last set to run.
+    pub installed: Option<ReleaseId>,
+    /// Slot in which that release runs.
+    pub slot: Slot,
+    /// Release that the other slot was last set to run.
+    pub spare: Option<ReleaseId>,
+    /// Progress under the last permit that the service held.
+    pub step: JournalStep,
+    /// Weight of the service in its balancers. It applies after a restart, until the node knows the log again.
+    pub weight: Weight,
+    /// Status that the front page had before the step under the last permit, if it was visited and worked.
+    #[serde(with = "Field::<5>")]
+    pub old_front_page: Option<u16>,
+}
+
+impl Journal {
+    /// Returns the permit under which the service is, or may be, out of service.
+    pub fn begun(&self) -> Option<PermitId> {
+        match self.step {
+            JournalStep::Begun(permit) => Some(permit),
+            JournalStep::Nothing | JournalStep::Asked(..) => None,
+        }
+    }
+}
+
+/// Progress of a holder under a permit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JournalStep {
+    /// No permit is known.
+    #[default]
+    Nothing,
+    /// The service is, or may be, out of service.
+    Begun(PermitId),
+    /// The holder asks to begin in this incarnation. Nothing was moved before.
+    Asked(PermitId, Incarnation),
+}

@@ -1,0 +1,37 @@
+//! Wait of a daemon that has just started for a current log, which says whether its releases are still the right ones.
+
+use core::time::Duration;
+
+use baton_base::time::Instant;
+
+/// Time after which a server starts what it has. Services must start without a quorum, too.
+pub const LOG_AWAITED_FOR: Duration = Duration::from_secs(10);
+
+/// State of the wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LogWait {
+    /// The agent has had no input, and so does not know the time.
+    Unbegun,
+    Until(Instant),
+    Over,
+}
+
+impl LogWait {
+    /// Follows the clock, and returns whether the time is up just now.
+    pub(super) fn expires(&mut self, now: Instant) -> bool {
+        match *self {
+            Self::Unbegun => *self = Self::Until(now.after(LOG_AWAITED_FOR)),
+            Self::Until(end) if now >= end => {
+                *self = Self::Over;
+                return true;
+            }
+            Self::Until(_) | Self::Over => {}
+        }
+        false
+    }
+
+    pub(super) fn due(self) -> Option<Instant> {
+        let Self::Until(end) = self else { return None };
+        Some(end)
+    }
+}

@@ -1,0 +1,179 @@
+//! Maintenance of this server: its services leave their balancers before the work, and return after it.
+//!
+//! The holder withdraws the services once it has begun ([`Beginning`]). After a restart it asks again. Until then, balancers
+//! keep what they were told.
+
+use std::collections::BTreeSet;
+
+use crate::agent::begin::{Beginning, HolderOutput};
+use crate::agent::controller::timing::REPEAT;
+use crate::agent::controller::withdrawal::Usage;
+use crate::fleet::command::{CloseProof, Command};
+use crate::fleet::maintenance::WorkState;
+use crate::fleet::permit::PermitPhase;
+use baton_base::failpoint::{self, Failpoint};
+use baton_base::id::{GroupName, Incarnation, Nonce, PermitId};
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+
+/// How long services have to get ready after a person has returned the server, or if they were ill before the work. Then
+/// the permit closes nevertheless, so that a rollout can repair them. This is the default deadline of a service's start.
+const READY_WITHIN: core::time::Duration = core::time::Duration::from_secs(60);
+
+/// Minimum time from a command's success until the permit closes. Commands such as `reboot` and `systemctl restart`
+/// return before their effect is seen here.
+const EFFECT_WITHIN: core::time::Duration = core::time::Duration::from_secs(10);
+
+/// Open permit for maintenance, as its holder sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeldMaintenance {
+    /// Id of the permit.
+    pub permit: PermitId,
+    /// Progress of the permit in the log.
+    pub phase: PermitPhase,
+    /// State of the work.
+    pub state: WorkState,
+    /// Groups in which the server was out of service already before the work.
+    pub ill_in: BTreeSet<GroupName>,
+    /// Whether the work only replaces the daemon, so that the services stay in use.
+    pub is_upgrade: bool,
+}
+
+/// Holder of permits for maintenance of this node.
+#[derive(Debug)]
+pub(super) struct MaintenanceHolder {
+    incarnation: Incarnation,
+    held: Option<HeldMaintenance>,
+    /// Progress until the services are withdrawn.
+    beginning: Beginning,
+    /// Time since which the services return, as the work is over.
+    returning: Option<Instant>,
+    repeat_at: Instant,
+}
+
+impl MaintenanceHolder {
+    /// Creates a holder that continues from its journal. Its requests have higher numbers than `nonce`.
+    pub(super) fn new(incarnation: Incarnation, journal: Option<PermitId>, nonce: Nonce) -> Self {
+        let beginning = Beginning::new(journal, nonce);
+        Self { incarnation, held: None, beginning, returning: None, repeat_at: Instant::ZERO }
+    }
+
+    /// Returns the open permit.
+    pub(super) fn permit(&self) -> Option<PermitId> {
+        self.held.as_ref().map(|held| held.permit)
+    }
+
+    /// Whether the open permit is for an upgrade of baton, which leaves the services in use.
+    pub(super) fn is_upgrade(&self) -> bool {
+        self.held.as_ref().is_some_and(|held| held.is_upgrade)
+    }
+
+    /// Returns the use of this node's services that the maintenance allows.
+    pub(super) fn usage(&self) -> Usage {
+        if self.is_upgrade() {
+            return Usage::InUse;
+        }
+        if self.beginning.has_begun() {
+            return Usage::Withdrawn;
+        }
+        let forgets = self.returning.is_some() || mutant::active(Mutant::MaintenanceForgotten);
+        let may_be_out = self.beginning.journal().is_some() || self.has_begun_earlier();
+        if may_be_out && !forgets { Usage::Undecided } else { Usage::InUse }
+    }
+
+    /// Whether an earlier incarnation may have withdrawn the services. The journal does not know this on a disk that was
+    /// restored from an image.
+    fn has_begun_earlier(&self) -> bool {
+        self.held.as_ref().is_some_and(|held| match held.phase {
+            PermitPhase::Granted => false,
+            PermitPhase::Begun { incarnation, .. } => {
+                (incarnation != self.incarnation || self.beginning.inherits(held.permit))
+                    && !held.state.is_over()
+            }
+        })
+    }
+
+    /// Follows the log. A permit that is closed ends the maintenance, and a new one begins with a new request.
+    pub(super) fn follow(&mut self, held: Option<HeldMaintenance>) {
+        if held.as_ref().map(|held| held.permit) != self.permit() {
+            self.beginning.stop();
+            self.returning = None;
+        }
+        self.held = held;
+    }
+
+    /// Takes every step that is due. `incarnation` is that of the node, once the log has confirmed it. Before that, the
+    /// log may be old. `unready` are the groups whose services are not proven ready and in use, with the time that their
+    /// balancers need to take a server back.
+    pub(super) fn advance(
+        &mut self,
+        now: Instant,
+        incarnation: Option<Incarnation>,
+        unready: (&BTreeSet<GroupName>, core::time::Duration),
+    ) {
+        let Some(incarnation) = incarnation else { return };
+        self.beginning.forget_closed(self.permit());
+        let Some(held) = self.held.clone() else { return };
+        if held.state.is_over() {
+            return self.return_services(now, incarnation, &held, unready);
+        }
+        self.beginning.advance(now, incarnation, held.permit, held.phase);
+    }
+
+    /// Puts the services back into use, and closes the permit once they are proven ready.
+    fn return_services(
+        &mut self,
+        now: Instant,
+        incarnation: Incarnation,
+        held: &HeldMaintenance,
+        (unready, delay): (&BTreeSet<GroupName>, core::time::Duration),
+    ) {
+        let Some(since) = self.returning else {
+            failpoint::reach(Failpoint::MaintenanceOver);
+            self.beginning.stop();
+            (self.returning, self.repeat_at) = (Some(now), now);
+            return;
+        };
+        if now < self.repeat_at {
+            return;
+        }
+        self.repeat_at = now.after(REPEAT);
+        let waited = now.since(since);
+        let is_late = waited >= READY_WITHIN + delay;
+        let has_settled =
+            held.is_upgrade || held.state != WorkState::Succeeded || waited >= EFFECT_WITHIN;
+        let is_accepted = held.state == WorkState::Returned || unready.is_subset(&held.ill_in);
+        let proof = if (unready.is_empty() && has_settled) || mutant::active(Mutant::CloseUnproven)
+        {
+            failpoint::reach(Failpoint::MaintenanceRestored);
+            CloseProof::Restored
+        } else if is_late && is_accepted {
+            CloseProof::LeftUnready
+        } else {
+            return;
+        };
+        self.beginning.propose(Command::Close { permit: held.permit, incarnation, proof });
+    }
+
+    /// Repeats the request to begin soon, as the leader rejected it.
+    pub(super) fn not_taken(&mut self, now: Instant) {
+        self.beginning.not_taken(now);
+    }
+
+    /// Continues once the oldest pending journal is on disk.
+    pub(super) fn persisted(&mut self, now: Instant) {
+        self.beginning.persisted(now);
+    }
+
+    pub(super) fn poll_output(&mut self) -> Option<HolderOutput> {
+        self.beginning.poll_output()
+    }
+
+    /// Returns when [`MaintenanceHolder::advance`] has something to do without any input.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        match self.returning {
+            Some(_) => Some(self.repeat_at),
+            None => self.beginning.poll_timeout(self.permit()?),
+        }
+    }
+}

@@ -1,0 +1,900 @@
+//! Agent of one node: fetch, stage, permit, drain, switch, start, probe, report.
+//!
+//! * [`releases`]: brings releases to the disk; [`retention`]: chooses those that stay there
+//! * [`controller`]: runs one service and moves it from release to release; [`service`]: its process;
+//!   [`journal`]: its state that survives a crash
+//! * [`desired_state`]: the part of the log for this node; [`report`]: this node's evidence for the leader
+//! * [`maintenance`]: work of people on this server; [`task`]: commands of a release; `begin`: the first step of both
+//! * [`log_wait`]: the start of services after a boot; [`listing`]: the servers that the balancer beside this node is to have,
+//!   and [`reach`] their addresses; [`remark`]: lines of its configuration that work against baton; [`certificate`]: its domains
+//! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service; [`worker_orders`]: which workers may run
+//! * [`balancer`]: traffic that load balancers send to a service, and their [`requests`] and [`routes`]; [`gates`]: checks that a release must pass;
+//!   [`visit`]: whether the pages of a new instance work
+//! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count; [`port`]: whether
+//!   another program answers them. The runtime of each instance drives these three itself
+
+pub mod balancer;
+mod begin;
+pub mod certificate;
+pub mod controller;
+pub mod desired_state;
+pub mod gates;
+pub mod jobs;
+pub mod journal;
+pub mod listing;
+pub mod log_wait;
+pub mod maintenance;
+pub mod port;
+pub mod reach;
+pub mod releases;
+pub mod remark;
+pub mod removed_groups;
+pub mod report;
+pub mod requests;
+pub mod retention;
+pub mod routes;
+pub mod service;
+pub mod shutdown;
+pub mod steering;
+pub mod task;
+#[cfg(test)]
+mod tests;
+pub mod visit;
+pub mod warm_up;
+pub mod worker_orders;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::agent::remark::{REMARKS_MAX, Remark};
+use crate::fleet::command::Command;
+use crate::fleet::job::RunId;
+use crate::fleet::permit::PermitPhase;
+use crate::fleet::removed_group::GroupRemoval;
+use crate::fleet::suspension::Closure;
+use crate::fleet::task::TaskOutcome;
+use crate::slot::InstanceName;
+use baton_base::assertion;
+use baton_base::codec;
+use baton_base::disk::{Batch, Key, Token};
+use baton_base::id::{
+    GateName, GroupName, Incarnation, MeshId, Nonce, PermitId, ReleaseId, Round, ServiceName,
+};
+use baton_base::level::Level;
+use baton_base::machine::Machine;
+use baton_base::rng::Rng;
+use baton_base::time::{Instant, earliest};
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::swarm::{ObjectId, Want};
+use baton_release::header::ReadHeader as _;
+
+use balancer::{BalancerReading, BalancerStatus, TrafficUpdate};
+use begin::HolderOutput;
+use controller::withdrawal::Usage;
+use controller::{Context, ControllerOutput, ServiceAction, ServiceController};
+use desired_state::DesiredState;
+use gates::{GateMonitor, GateResult, Measurement};
+use jobs::{JobAction, JobHolder, JobOutput, Leftover};
+use journal::Journal;
+use log_wait::LogWait;
+use maintenance::MaintenanceHolder;
+use releases::{CheckScope, ReleaseManager, ReleaseOutput, StoreCommand, StoreEvent};
+use removed_groups::{Remains, RemovedGroups};
+use report::Report;
+use service::{Process, ServiceEvent};
+use task::{TaskAction, TaskHolder};
+use visit::real_site::{SiteOrder, SiteVisit, SiteVisits};
+use visit::{Site, VisitWord};
+use worker_orders::{WorkerOrder, WorkerOrders};
+
+/// Time without progress after which a release's missing chunks are requested anew. The swarm recovers from losses
+/// sooner; this covers what it does not notice.
+const STALLED_AFTER: core::time::Duration = core::time::Duration::from_secs(15);
+
+/// Time for which a release is kept after a person has last asked for it.
+const REQUESTED_FOR: core::time::Duration = core::time::Duration::from_secs(60);
+
+/// Maximum age of a balancer reading in a report: four times the pause between two readings.
+const READING_AGE_MAX: core::time::Duration = core::time::Duration::from_secs(2);
+
+/// Inputs of an agent.
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// The time of `poll_timeout` has come.
+    Timeout,
+    /// This node's part of the log has changed.
+    DesiredState(Box<DesiredState>),
+    /// A release was announced, and its publisher's signature is valid.
+    Heard(SignedHeader),
+    /// A person wants this release here, and repeats that while waiting for it.
+    Requested(SignedHeader),
+    /// A person wants all staged releases checked.
+    Scrub,
+    /// The runtime reports an event of a service.
+    Service(InstanceName, ServiceEvent),
+    /// The store reports an event.
+    Store(StoreEvent),
+    /// The swarm has every chunk of an object.
+    Fetched(ObjectId),
+    /// Share of a release that is on this node, in thousandths.
+    Progress(ReleaseId, u16),
+    /// A leader asks for evidence.
+    Asked(Round),
+    /// Result of the task under this permit.
+    TaskEnded(PermitId, TaskOutcome),
+    /// Result of a run of a job.
+    JobEnded(RunId, TaskOutcome),
+    /// All processes that runs of jobs have left on this node.
+    Leftovers(Vec<Leftover>),
+    /// The runtime has done what it can about the service of a removed group.
+    Cleared(GroupName, Remains),
+    /// No worker runs any more that this order forbids.
+    WorkersLimited(GroupName, WorkerOrder),
+    /// State of the sites that the balancer beside this node has for a group in maintenance.
+    Closure(GroupName, Option<Closure>),
+    /// Status of the local balancer for a group.
+    BalancerStatus(GroupName, BalancerStatus),
+    /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
+    OldSites(BTreeSet<GroupName>),
+    /// All remarks on the configuration of the balancer beside this node.
+    Remarks(GroupName, Vec<Remark>),
+    /// Site that the balancer has in front of a group, if it reaches that by HTTP.
+    Site(GroupName, Option<Site>),
+    /// Word of the leader about the visits of a group.
+    VisitWord(GroupName, VisitWord),
+    /// Result of the visit of a real site.
+    SiteVisited(GroupName, SiteVisit),
+    /// Result of a measurement.
+    Measured(Measurement, GateResult),
+    /// Traffic from the balancers of a group, as reported by the leader while this node held this permit, or none.
+    TrafficUpdate(Option<PermitId>, GroupName, TrafficUpdate),
+    /// Word of the leader on whether the servers of a group share a failure.
+    SharedFailure(GroupName, bool),
+    /// The leader rejected a proposal.
+    NotTaken,
+    /// A batch is on disk.
+    Persisted(Token),
+}
+
+/// Outputs of an agent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Batch to write to disk. Answered by `Persisted`.
+    Persist(Batch),
+    /// Action for the runtime.
+    Service(InstanceName, ServiceAction),
+    /// Action for a task. Answered by `TaskEnded`.
+    Task(TaskAction),
+    /// Action for a run of a job. Answered by `JobEnded`.
+    Job(JobAction),
+    /// Removed group whose service is to be stopped for good. Answered by `Cleared`.
+    Clear(GroupName),
+    /// Limits for the workers of a group. Answered by `WorkersLimited`, unless another order comes first.
+    LimitWorkers(GroupName, WorkerOrder),
+    /// Measurement of a gate to make. Answered by `Measured`.
+    Measure(Measurement),
+    /// Visit of a real site to make. Answered by `SiteVisited`.
+    VisitSite(GroupName, SiteOrder),
+    /// Command for the store.
+    Store(StoreCommand),
+    /// Object for the swarm to fetch or serve.
+    Want(Want),
+    /// Release for the swarm to drop.
+    Unwant(ReleaseId),
+    /// Release to announce to the mesh.
+    Publish(SignedHeader),
+    /// Command for the leader. It may be lost silently; `NotTaken` follows if the leader rejects it.
+    Propose(Command),
+    /// Report for the leader.
+    Report(Report),
+}
+
+/// Latest reading of a balancer.
+#[derive(Debug)]
+struct LatestReading {
+    at: Instant,
+    /// Last round in which this node had been asked when the reading arrived.
+    round: Round,
+    reading: BalancerReading,
+}
+
+/// The agent of one node.
+#[derive(Debug)]
+pub struct Agent {
+    incarnation: Incarnation,
+    journals: BTreeMap<GroupName, Journal>,
+    desired: DesiredState,
+    log_wait: LogWait,
+    maintenance: MaintenanceHolder,
+    task: TaskHolder,
+    jobs: JobHolder,
+    removed: RemovedGroups,
+    workers: WorkerOrders,
+    closures: BTreeMap<GroupName, Closure>,
+    library: ReleaseManager,
+    /// Release that was seeded here last. It is kept even if it is old, as its rollout may follow.
+    last_seeded: Option<ReleaseId>,
+    /// Releases that a person has asked for, and the times until which they are kept.
+    requested: BTreeMap<ReleaseId, Instant>,
+    controllers: BTreeMap<GroupName, ServiceController>,
+    unassigned: BTreeMap<GroupName, [Process; 2]>,
+    /// Last revision and overrides that the runtime has told of each instance, for a controller that comes later.
+    told_settings: BTreeMap<InstanceName, [Option<ServiceEvent>; 2]>,
+    progress: BTreeMap<ReleaseId, (u16, Instant)>,
+    readings: BTreeMap<GroupName, LatestReading>,
+    remarks: BTreeMap<GroupName, Vec<Remark>>,
+    old_sites: BTreeSet<GroupName>,
+    sites: BTreeMap<GroupName, Site>,
+    site_visits: SiteVisits,
+    gates: GateMonitor,
+    round: Round,
+    last_report: Option<Report>,
+    /// Owners of journals that are not on disk yet.
+    writes: BTreeMap<Token, JournalOwner>,
+    next_token: Token,
+    rng: Rng,
+    outputs: VecDeque<Output>,
+}
+
+/// Owner of a journal.
+#[derive(Clone, Debug)]
+enum JournalOwner {
+    Service(GroupName),
+    Maintenance,
+    RemovedGroup(GroupName),
+}
+
+/// Returns the first nonce of a holder, which leaves room for higher numbers.
+fn first_nonce(rng: &mut Rng) -> Nonce {
+    Nonce(rng.next_u64() / 2)
+}
+
+/// Maximum number of groups without an assignment whose process state is kept.
+const UNASSIGNED_MAX: usize = 64;
+
+impl Agent {
+    /// Creates the agent of a node in its `incarnation`, with the journals of its services and its maintenance, and the
+    /// gates that it can measure.
+    pub fn new(
+        mesh: MeshId,
+        incarnation: Incarnation,
+        journals: BTreeMap<GroupName, Journal>,
+        maintenance: Option<PermitId>,
+        gates: BTreeSet<GateName>,
+        mut rng: Rng,
+    ) -> Self {
+        let nonce = first_nonce(&mut rng);
+        Self {
+            incarnation,
+            journals,
+            desired: DesiredState::default(),
+            log_wait: LogWait::Unbegun,
+            maintenance: MaintenanceHolder::new(incarnation, maintenance, nonce),
+            task: TaskHolder::new(nonce),
+            jobs: JobHolder::new(nonce),
+            removed: RemovedGroups::default(),
+            workers: WorkerOrders::default(),
+            closures: BTreeMap::new(),
+            library: ReleaseManager::new(mesh),
+            last_seeded: None,
+            requested: BTreeMap::new(),
+            controllers: BTreeMap::new(),
+            unassigned: BTreeMap::new(),
+            told_settings: BTreeMap::new(),
+            progress: BTreeMap::new(),
+            readings: BTreeMap::new(),
+            remarks: BTreeMap::new(),
+            old_sites: BTreeSet::new(),
+            sites: BTreeMap::new(),
+            site_visits: SiteVisits::default(),
+            gates: GateMonitor::new(gates),
+            round: Round::default(),
+            last_report: None,
+            writes: BTreeMap::new(),
+            next_token: Token::default(),
+            rng,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Returns the manager of this node's releases.
+    pub fn library(&self) -> &ReleaseManager {
+        &self.library
+    }
+
+    /// Returns whether this node will fetch the next release of a service, and its newest one, if any, is `base`. Another one may
+    /// have the chunks that `base` lacks.
+    pub fn awaits_successor(&self, service: &ServiceName, base: Option<ReleaseId>) -> bool {
+        let own = self.library.headers().filter(|(_, it)| it.service == *service);
+        let newest = own.map(|(signed, it)| (it.sequence, signed.id())).max();
+        self.desired.histories.values().any(|it| it.service == *service)
+            && newest.is_none_or(|(_, id)| Some(id) == base && self.library.is_staged(id))
+    }
+
+    /// Returns whether this node has applied all entries from before the start of its daemon.
+    pub fn has_current_log(&self) -> bool {
+        self.confirmed_incarnation().is_some()
+    }
+
+    /// Returns the groups whose installed releases must not start after a boot; `None` while the log is awaited.
+    pub fn stale_groups(&self) -> Option<BTreeSet<GroupName>> {
+        let stale = self.controllers.iter().filter(|(_, it)| it.missed().is_some());
+        (self.log_wait == LogWait::Over).then(|| stale.map(|(name, _)| name.clone()).collect())
+    }
+
+    /// Returns whether no user depends on a slot of a group.
+    pub fn is_vacant(&self, now: Instant, group: &GroupName, slot: crate::slot::Slot) -> bool {
+        self.controllers.get(group).is_none_or(|controller| controller.is_vacant(now, slot))
+    }
+
+    /// Returns the report for the leader.
+    pub fn report(&self, now: Instant) -> Report {
+        let thousandths = |id| (id, self.progress.get(&id).map_or(0, |(share, _)| *share));
+        let services = self
+            .controllers
+            .iter()
+            .map(|(name, controller)| (name.clone(), controller.report(now)));
+        let readings = self.readings.iter().filter(|(_, it)| now.since(it.at) <= READING_AGE_MAX);
+        let mut report = Report {
+            round: self.round,
+            incarnation: self.incarnation,
+            staged: self.library.staged().collect(),
+            fetching: self.library.fetching().map(thousandths).collect(),
+            troubles: self.library.troubles().collect(),
+            awaits_disk: self
+                .library
+                .releases()
+                .filter(|it| self.library.waits_for_disk(*it))
+                .collect(),
+            services: services.collect(),
+            out_under: self.out_under(),
+            balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect(),
+            gates: self.gates.readings(),
+            sites: self.sites.clone(),
+            old_sites: self.old_sites.clone(),
+            site_visits: self.site_visits.report(now),
+            workers: self.workers.fulfilled.clone(),
+            closures: self.closures.clone(),
+            remarks: self
+                .remarks
+                .iter()
+                .map(|(name, all)| (name.clone(), remark::for_leader(all)))
+                .filter(|(_, it)| !it.is_empty())
+                .collect(),
+        };
+        if self.desired.level < Level::SIXTH {
+            report.lower_to_fifth();
+        }
+        if self.desired.level < Level::FIFTH {
+            report.lower_to_fourth();
+        }
+        if self.desired.level < Level::FOURTH {
+            report.lower();
+        }
+        report
+    }
+
+    /// Returns the remarks on the balancer beside this node.
+    pub fn remarks(&self) -> &BTreeMap<GroupName, Vec<Remark>> {
+        &self.remarks
+    }
+
+    /// Returns how far this balancer has closed the sites of a group.
+    pub fn closure(&self, group: &GroupName) -> Option<Closure> {
+        self.closures.get(group).copied()
+    }
+
+    /// Returns the site that this balancer has in front of a group.
+    pub fn site(&self, group: &GroupName) -> Option<&Site> {
+        self.sites.get(group)
+    }
+
+    /// Whether a service is to go to another release, and will prepare for that once any server has had its turn.
+    pub fn awaits_first_turn(&self) -> bool {
+        self.desired.assignments.values().any(|it| {
+            it.running.zip(it.target).is_some_and(|(running, target)| running != target)
+                && it.upcoming.is_none()
+        })
+    }
+
+    /// Returns the permit for maintenance under which nobody uses the services of this node any more.
+    fn out_under(&self) -> Option<PermitId> {
+        let is_out = self.maintenance.usage() == Usage::Withdrawn
+            && self.controllers.values().all(ServiceController::is_withdrawn);
+        self.maintenance.permit().filter(|_| is_out)
+    }
+
+    /// Takes the due steps of the maintenance, and withdraws or returns the services.
+    fn advance_maintenance(&mut self, now: Instant) {
+        let incarnation = self.confirmed_incarnation();
+        let awaits_log = self.log_wait != LogWait::Over;
+        let at =
+            Context { now, incarnation, awaits_log, round: self.round, library: &self.library };
+        let was_withdrawn = !self.maintenance.is_upgrade();
+        let unready = self
+            .controllers
+            .iter()
+            .filter(|(_, controller)| !controller.is_restored(at, was_withdrawn));
+        let delay = unready.clone().map(|(_, it)| it.time_to_return(at)).max().unwrap_or_default();
+        let unready = unready.map(|(name, _)| name.clone()).collect();
+        self.maintenance.advance(now, incarnation, (&unready, delay));
+        while let Some(output) = self.maintenance.poll_output() {
+            let output = match output {
+                HolderOutput::Persist(permit) => {
+                    let token = self.token(JournalOwner::Maintenance);
+                    let value = Some(codec::encode(&permit).into());
+                    Output::Persist(Batch { token, writes: vec![(Key::Maintenance, value)] })
+                }
+                HolderOutput::Propose(command) => Output::Propose(command),
+            };
+            self.outputs.push_back(output);
+        }
+        let usage = self.maintenance.usage();
+        let differs = |(_, it): &(&GroupName, &ServiceController)| it.usage() != usage;
+        let names = self.controllers.iter().filter(differs).map(|(name, _)| name.clone());
+        for name in names.collect::<Vec<_>>() {
+            self.with_controller(now, &name, |controller, at| controller.set_usage(at, usage));
+        }
+    }
+
+    /// Takes the due steps of the task.
+    fn advance_task(&mut self, now: Instant) {
+        self.task.advance(now, self.incarnation_for_task());
+        while let Some(command) = self.task.poll_command() {
+            self.outputs.push_back(Output::Propose(command));
+        }
+        self.outputs.extend(self.task.poll_action().map(Output::Task));
+    }
+
+    /// Takes the due steps of the runs of jobs.
+    fn advance_jobs(&mut self, now: Instant) {
+        if self.confirmed_incarnation().is_some() {
+            self.jobs.advance(now, |release| self.library.is_startable(release));
+        }
+        if self.desired.level >= Level::FIFTH {
+            self.jobs.report_killed(now, &self.desired.interrupted);
+        }
+        while let Some(output) = self.jobs.poll_output() {
+            self.outputs.push_back(match output {
+                JobOutput::Act(action) => Output::Job(action),
+                JobOutput::Propose(command) => Output::Propose(Command::Job(command)),
+            });
+        }
+    }
+
+    /// Returns the confirmed incarnation, unless the task must wait for the check or the repair of its release.
+    fn incarnation_for_task(&self) -> Option<Incarnation> {
+        let unstarted =
+            self.desired.task.as_ref().filter(|task| task.phase == PermitPhase::Granted);
+        let waits = unstarted.is_some_and(|task| !self.library.is_startable(task.run.release));
+        self.confirmed_incarnation().filter(|_| !waits)
+    }
+
+    /// Returns the token of a journal's next write.
+    fn token(&mut self, owner: JournalOwner) -> Token {
+        self.next_token = Token(self.next_token.0 + 1);
+        self.writes.insert(self.next_token, owner);
+        self.next_token
+    }
+
+    /// Returns the node's incarnation once the log has confirmed it.
+    fn confirmed_incarnation(&self) -> Option<Incarnation> {
+        self.desired.incarnation.filter(|confirmed| *confirmed == self.incarnation)
+    }
+
+    fn take_desired_state(&mut self, now: Instant, desired: DesiredState) {
+        for (_, release) in desired.starts().difference(&self.desired.starts()) {
+            self.library.check(*release, CheckScope::Doubtful);
+        }
+        // A release that is seeded anew stays until the log has it again.
+        self.last_seeded
+            .take_if(|id| desired.abandoned.contains(id) && !self.desired.abandoned.contains(id));
+        self.desired = desired;
+        if self.has_current_log() {
+            self.log_wait = LogWait::Over;
+        } else {
+            self.desired.assignments.values_mut().for_each(|it| it.wanted = None);
+        }
+        if self.has_current_log() {
+            let news = self.workers.follow(&self.desired.workers).into_iter();
+            self.outputs.extend(news.map(|(name, order)| Output::LimitWorkers(name, order)));
+        }
+        self.maintenance.follow(self.desired.maintenance.clone());
+        self.task.follow(self.desired.task.clone());
+        self.jobs.follow(now, &self.desired.runs);
+        self.outputs
+            .extend(self.removed.follow(&self.desired.removed).into_iter().map(Output::Clear));
+        self.gates.follow(now, &self.desired.gated);
+        for header in self.desired.wanted.values() {
+            self.library.fetch(header);
+        }
+        for header in self.desired.inherited.values() {
+            self.library.endorse(header);
+        }
+        let assigned = |name: &GroupName| self.desired.assignments.contains_key(name);
+        let controllers = core::mem::take(&mut self.controllers).into_iter();
+        let (stay, leave): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            controllers.partition(|(name, _)| assigned(name));
+        self.controllers = stay;
+        self.unassigned.extend(
+            leave.into_iter().map(|(name, controller)| (name, controller.into_processes())),
+        );
+        let assignments = self.desired.assignments.clone();
+        for (name, assignment) in assignments {
+            if self.controllers.contains_key(&name) {
+                self.with_controller(now, &name, |controller, at| {
+                    controller.assign(at, assignment)
+                });
+            } else {
+                self.add_controller(now, name, assignment);
+            }
+        }
+        self.tidy();
+    }
+
+    /// Forgets the service of a removed group. A group of the same name must not begin with its release.
+    fn forget_service(&mut self, now: Instant, name: GroupName, remains: Remains) {
+        self.unassigned.remove(&name);
+        if remains == Remains::AdoptedUnit {
+            return self.removed.cleared(now, name);
+        }
+        self.journals.remove(&name);
+        let writes = vec![(Key::Journal(name.clone()), None)];
+        let token = self.token(JournalOwner::RemovedGroup(name));
+        self.outputs.push_back(Output::Persist(Batch { token, writes }));
+    }
+
+    fn add_controller(
+        &mut self,
+        now: Instant,
+        name: GroupName,
+        assignment: controller::Assignment,
+    ) {
+        let journal = self.journals.get(&name).copied().unwrap_or_default();
+        let processes = self.unassigned.remove(&name).unwrap_or_default();
+        let (nonce, usage) = (first_nonce(&mut self.rng), self.maintenance.usage());
+        let mut controller =
+            ServiceController::new(name.clone(), assignment, journal, processes, nonce, usage);
+        for (instance, events) in self.told_settings.iter().filter(|(it, _)| it.name == name) {
+            events.iter().flatten().for_each(|event| controller.recall(instance.slot, event));
+        }
+        self.controllers.insert(name.clone(), controller);
+        self.with_controller(now, &name, ServiceController::advance);
+    }
+
+    fn with_controller(
+        &mut self,
+        now: Instant,
+        name: &GroupName,
+        act: impl FnOnce(&mut ServiceController, Context<'_>),
+    ) {
+        let incarnation = self.confirmed_incarnation();
+        let Some(controller) = self.controllers.get_mut(name) else { return };
+        let awaits_log = self.log_wait != LogWait::Over;
+        act(
+            controller,
+            Context { now, incarnation, awaits_log, round: self.round, library: &self.library },
+        );
+        self.collect_controller(name);
+    }
+
+    /// Returns whether this node holds this open permit for its service in a group, or holds none.
+    fn holds(&self, permit: Option<PermitId>, group: &GroupName) -> bool {
+        let held = self.controllers.get(group).and_then(ServiceController::permit);
+        held.or(self.maintenance.permit()) == permit
+    }
+
+    fn with_all_controllers(&mut self, now: Instant, act: fn(&mut ServiceController, Context<'_>)) {
+        let names: Vec<_> = self.controllers.keys().cloned().collect();
+        for name in names {
+            self.with_controller(now, &name, act);
+        }
+    }
+
+    fn collect_controller(&mut self, name: &GroupName) {
+        let next = |agent: &mut Self| agent.controllers.get_mut(name)?.poll_output();
+        while let Some(output) = next(self) {
+            let output = match output {
+                ControllerOutput::Persist(journal) => {
+                    self.journals.insert(name.clone(), journal);
+                    let token = self.token(JournalOwner::Service(name.clone()));
+                    let key = Key::Journal(name.clone());
+                    let writes = vec![(key, Some(codec::encode(&journal).into()))];
+                    Output::Persist(Batch { token, writes })
+                }
+                ControllerOutput::Service(slot, action) => Output::Service(slot.of(name), action),
+                ControllerOutput::Propose(command) => Output::Propose(command),
+            };
+            self.outputs.push_back(output);
+        }
+    }
+
+    fn collect_library(&mut self) -> bool {
+        let mut changed = false;
+        while let Some(output) = self.library.poll_output() {
+            let output = match output {
+                ReleaseOutput::Store(command) => Output::Store(command),
+                ReleaseOutput::Want(want) => Output::Want(want),
+                ReleaseOutput::Unwant(release) => Output::Unwant(release),
+                ReleaseOutput::Changed(_) => {
+                    changed = true;
+                    continue;
+                }
+            };
+            self.outputs.push_back(output);
+        }
+        changed
+    }
+
+    fn heard(&mut self, signed: &SignedHeader) {
+        let Ok(header) = signed.header() else { return };
+        if retention::is_ahead(&self.desired.histories, &header) {
+            self.library.fetch(signed);
+            self.tidy();
+        }
+    }
+
+    fn requested(&mut self, now: Instant, signed: &SignedHeader) {
+        self.library.fetch(signed);
+        if self.library.service_name(signed.id()).is_some() {
+            self.requested.insert(signed.id(), now.after(REQUESTED_FOR));
+        }
+    }
+
+    /// Drops releases that nobody can ask for any more.
+    fn tidy(&mut self) {
+        if self.desired.incarnation.is_none() {
+            return; // the log has not said yet what is needed
+        }
+        let mut keep = self.needed();
+        keep.extend(self.optional_releases());
+        self.library.retain(&keep);
+    }
+
+    /// Returns releases that this node's groups run, roll out or may roll back to.
+    fn needed(&self) -> BTreeSet<ReleaseId> {
+        let mut needed: BTreeSet<_> = self.desired.wanted.keys().copied().collect();
+        needed.extend(self.requested.keys().chain(self.desired.inherited.keys()));
+        needed.extend(self.jobs.needs());
+        needed.extend(self.controllers.values().flat_map(ServiceController::needs));
+        needed.extend(self.journals.values().flat_map(|it| [it.installed, it.spare]).flatten());
+        needed
+    }
+
+    /// Returns releases that are kept while there is room. The last is deleted first.
+    fn optional_releases(&self) -> Vec<ReleaseId> {
+        let here = self.library.headers().map(|(signed, header)| (signed.id(), header));
+        let here = here.filter(|(id, _)| !self.desired.abandoned.contains(id));
+        let mut optional = retention::optional_releases(&self.desired.histories, here);
+        if let Some(seeded) = self.last_seeded {
+            optional.retain(|release| *release != seeded);
+            optional.insert(0, seeded);
+        }
+        optional
+    }
+
+    /// Frees `missing` bytes for `release` (`None`: one that is being seeded) by deleting releases that rank below it.
+    /// If that is not enough, deletes nothing and returns `false`.
+    fn make_room(&mut self, release: Option<ReleaseId>, missing: u64) -> bool {
+        let needed = self.needed();
+        let sizes = self.library.headers().map(|(signed, it)| (signed.id(), it.size_bytes.max(1)));
+        let sizes: BTreeMap<_, _> = sizes.filter(|(id, _)| !needed.contains(id)).collect();
+        let (mut going, mut freed) = (BTreeSet::new(), 0u64);
+        for least in
+            self.optional_releases().into_iter().rev().take_while(|it| Some(*it) != release)
+        {
+            if freed >= missing {
+                break;
+            }
+            if let Some(size) = sizes.get(&least) {
+                going.insert(least);
+                freed = freed.saturating_add(*size);
+            }
+        }
+        if going.is_empty() || freed < missing {
+            return false;
+        }
+        let keep = self.library.releases().filter(|it| !going.contains(it)).collect();
+        self.library.retain(&keep);
+        true
+    }
+
+    /// Reports changes at once, as the next permit may wait for them.
+    fn report_changes(&mut self, now: Instant, asked: bool) {
+        let report = self.report(now);
+        let told = self.last_report.as_ref().is_some_and(|last| last.says_the_same(&report));
+        if asked || !told {
+            self.outputs.push_back(Output::Report(report.clone()));
+            self.last_report = Some(report);
+        }
+    }
+
+    fn progressed(&mut self, now: Instant, release: ReleaseId, thousandths: u16) {
+        let fetching: BTreeSet<_> = self.library.fetching().collect();
+        self.progress.retain(|id, _| fetching.contains(id));
+        let before = self.progress.get(&release).filter(|(seen, _)| *seen == thousandths);
+        let since = before.map_or(now, |(_, since)| *since);
+        let stalled = now.since(since) >= STALLED_AFTER;
+        if stalled {
+            self.library.ask_anew(release);
+        }
+        self.progress.insert(release, (thousandths, if stalled { now } else { since }));
+    }
+
+    fn take_service_event(&mut self, now: Instant, instance: InstanceName, event: ServiceEvent) {
+        if matches!(event, ServiceEvent::StartedWith(_) | ServiceEvent::Overrides(_)) {
+            let [revision, overrides] = self.told_settings.entry(instance.clone()).or_default();
+            *if matches!(event, ServiceEvent::Overrides(_)) { overrides } else { revision } =
+                Some(event.clone());
+        }
+        let InstanceName { name, slot } = instance;
+        if self.controllers.contains_key(&name) {
+            self.with_controller(now, &name, |controller, at| controller.observe(at, slot, &event));
+        } else if self.unassigned.len() < UNASSIGNED_MAX || self.unassigned.contains_key(&name) {
+            slot.pick(self.unassigned.entry(name).or_default().each_mut()).observe(now, &event);
+        }
+    }
+
+    /// Records a balancer reading. Each reading starts after the previous one has arrived, so it shows a later state.
+    fn take_reading(&mut self, now: Instant, name: GroupName, status: BalancerStatus) {
+        let round = self.readings.get(&name).map(|last| last.round).unwrap_or_default();
+        let reading = BalancerReading { round, status };
+        self.readings.insert(name, LatestReading { at: now, round: self.round, reading });
+    }
+
+    fn take_store_event(&mut self, now: Instant, event: StoreEvent) {
+        if let StoreEvent::Offered { header, .. }
+        | StoreEvent::Present { header, origin: true, .. } = &event
+        {
+            self.last_seeded = Some(header.id());
+            self.outputs.push_back(Output::Publish(header.clone()));
+        }
+        let crowded = match &event {
+            StoreEvent::NoRoom { release, missing, .. } => Some((Some(*release), *missing)),
+            StoreEvent::NoRoomToSeed { missing } => Some((None, *missing)),
+            _ => None,
+        };
+        self.library.stored(now, event);
+        if let Some((release, missing)) = crowded
+            && self.make_room(release, missing)
+            && let Some(release) = release
+        {
+            self.library.begin(release);
+        }
+    }
+}
+
+impl Machine for Agent {
+    type Input = Input;
+    type Output = Output;
+
+    fn handle(&mut self, now: Instant, input: Input) {
+        self.requested.retain(|_, until| now < *until);
+        let asked = matches!(input, Input::Asked(..));
+        if self.log_wait.expires(now) {
+            self.with_all_controllers(now, ServiceController::advance);
+        }
+        match input {
+            Input::Timeout => {
+                self.library.wake(now);
+                self.with_all_controllers(now, ServiceController::advance);
+            }
+            Input::DesiredState(desired) => self.take_desired_state(now, *desired),
+            Input::Heard(header) => self.heard(&header),
+            Input::Requested(header) => self.requested(now, &header),
+            Input::Scrub => {
+                let staged: Vec<_> = self.library.staged().collect();
+                staged.into_iter().for_each(|release| self.library.check(release, CheckScope::All));
+            }
+            Input::Service(name, event) => self.take_service_event(now, name, event),
+            Input::Store(event) => self.take_store_event(now, event),
+            Input::Fetched(object) => self.library.complete(object),
+            Input::Progress(release, thousandths) => self.progressed(now, release, thousandths),
+            Input::Asked(round) => {
+                // A leader may repeat an old round. With it, old balancer readings would count as new.
+                self.round = self.round.max(round);
+                self.with_all_controllers(now, ServiceController::advance); // drops readiness without a recent probe
+            }
+            Input::TaskEnded(permit, outcome) => self.task.ended(now, permit, outcome),
+            Input::JobEnded(run, outcome) => self.jobs.ended(now, &run, &outcome),
+            Input::Leftovers(leftovers) => {
+                self.jobs.take_leftovers(leftovers);
+                self.tidy();
+            }
+            Input::Cleared(name, remains) => self.forget_service(now, name, remains),
+            Input::BalancerStatus(name, status) => self.take_reading(now, name, status),
+            Input::Remarks(name, mut remarks) => {
+                remarks.truncate(REMARKS_MAX);
+                self.remarks.insert(name, remarks);
+            }
+            Input::WorkersLimited(name, order) => self.workers.confirm(name, order),
+            Input::Closure(name, closure) => {
+                self.closures.remove(&name);
+                self.closures.extend(closure.map(|closure| (name, closure)));
+            }
+            Input::OldSites(groups) => self.old_sites = groups,
+            Input::Site(name, site) => {
+                self.sites.remove(&name);
+                self.sites.extend(site.map(|it| (name, it)));
+            }
+            Input::VisitWord(name, VisitWord::RealSite(order)) => {
+                if self.sites.contains_key(&name) && self.site_visits.begins(now, &name, &order) {
+                    self.outputs.push_back(Output::VisitSite(name, order));
+                }
+            }
+            Input::SiteVisited(name, visit) => self.site_visits.ended(now, name, visit),
+            Input::VisitWord(name, word) => {
+                self.with_controller(now, &name, |it, at| it.receive_visit_word(at, word));
+            }
+            Input::Measured(measurement, result) => self.gates.measured(now, measurement, result),
+            Input::TrafficUpdate(permit, name, update) => {
+                if self.holds(permit, &name) {
+                    self.with_controller(now, &name, |controller, at| {
+                        controller.receive_traffic(at, update)
+                    });
+                }
+            }
+            Input::SharedFailure(name, is_shared) => {
+                self.with_controller(now, &name, |controller, at| {
+                    controller.receive_word(at, is_shared)
+                });
+            }
+            Input::NotTaken => {
+                self.maintenance.not_taken(now);
+                self.task.not_taken(now);
+                self.with_all_controllers(now, ServiceController::not_taken);
+            }
+            Input::Persisted(token) => match self.writes.remove(&token) {
+                Some(JournalOwner::Service(name)) => {
+                    self.with_controller(now, &name, ServiceController::persisted);
+                }
+                Some(JournalOwner::Maintenance) => self.maintenance.persisted(now),
+                Some(JournalOwner::RemovedGroup(name)) => self.removed.cleared(now, name),
+                None => {}
+            },
+        }
+        if self.collect_library() {
+            self.with_all_controllers(now, ServiceController::advance);
+        }
+        self.advance_maintenance(now);
+        self.advance_task(now);
+        self.advance_jobs(now);
+        let cleared = self.removed.due(now).into_iter().map(GroupRemoval::Cleared);
+        self.outputs.extend(cleared.map(Command::RemoveGroup).map(Output::Propose));
+        while let Some(measurement) = self.gates.poll_measurement(now, self.round) {
+            self.outputs.push_back(Output::Measure(measurement));
+        }
+        self.report_changes(now, asked);
+    }
+
+    fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    fn poll_timeout(&self) -> Option<Instant> {
+        let controllers = self.controllers.values().map(ServiceController::poll_timeout);
+        let confirmed = self.confirmed_incarnation();
+        let maintenance = confirmed.and_then(|_| self.maintenance.poll_timeout());
+        let task = self.incarnation_for_task().and_then(|_| self.task.poll_timeout());
+        let gates = self.gates.poll_timeout();
+        let jobs = confirmed.and_then(|_| self.jobs.poll_timeout());
+        controllers
+            .chain([
+                maintenance,
+                task,
+                jobs,
+                self.removed.poll_timeout(),
+                gates,
+                self.log_wait.due(),
+            ])
+            .fold(self.library.poll_timeout(), earliest)
+    }
+
+    fn check(&self) {
+        for (name, controller) in &self.controllers {
+            assertion::holds(!self.unassigned.contains_key(name), || {
+                format!("the process of {name} has two states")
+            });
+            controller.check();
+        }
+    }
+}

@@ -1,0 +1,576 @@
+//! Transfer of releases to this node's disk: header, manifest, chunks, seal.
+//!
+//! ```text
+//! Fetching manifest → Preparing → Fetching content → Sealing → Staged
+//!                        ↑──────── a check finds damage ────────┘
+//! ```
+//! A failed transfer starts again after a pause. Chunks on disk are found again by hashing, so little is fetched twice.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use baton_base::id::{MeshId, ReleaseId, ServiceName};
+use baton_base::text;
+use baton_base::time::{Instant, earliest};
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::swarm::{Bitmap, ObjectId, Part, Want};
+use baton_mesh::trust::credential::KnownCredentials;
+use baton_release::header::Header;
+use baton_release::portion::{PortionCommand, PortionEvent};
+use baton_spec::service::ServiceSpec;
+
+/// Pause before a release whose staging failed is tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Releases that a node may fetch or store. More are refused until some are dropped.
+const RELEASES_MAX: usize = 64;
+
+/// Priority of manifests in the swarm. They go before all content, because the chunks of a release are unknown
+/// without its manifest.
+const MANIFEST_PRIORITY: u8 = 1;
+
+/// Maximum length of a transfer error, in bytes.
+const TROUBLE_BYTES_MAX: usize = 256;
+
+/// Commands for the store. Each is answered by a [`StoreEvent`], unless stated otherwise.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoreCommand {
+    /// Reserve space for the chunks of the manifest. Not answered, unless the release is staged with other signatures: then it gets
+    /// these, and is `Present`.
+    Begin {
+        /// Release to fetch.
+        header: SignedHeader,
+    },
+    /// Read and verify the manifest, whose chunks are all on disk. Create the tree, and find chunks from an earlier
+    /// attempt or older releases.
+    Prepare {
+        /// Release to prepare.
+        release: ReleaseId,
+    },
+    /// Sync the whole tree and move it to its final place.
+    Seal {
+        /// Release to seal.
+        release: ReleaseId,
+    },
+    /// Compare the files of a staged release with its manifest.
+    Check {
+        /// Release to check.
+        release: ReleaseId,
+        /// Files to read.
+        scope: CheckScope,
+    },
+    /// Drop every release but these. Not answered.
+    Retain {
+        /// Releases to keep.
+        keep: BTreeSet<ReleaseId>,
+    },
+    /// Command about chunks that have no release yet.
+    Portion(PortionCommand),
+}
+
+/// Files that a check must read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckScope {
+    /// Every file.
+    All,
+    /// All but those that were hashed before, and that the file system shows unchanged since.
+    Doubtful,
+}
+
+/// Events of the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoreEvent {
+    /// Releases that were staged when the daemon started. This event comes first and lists all: with a partial list,
+    /// the agent would drop the rest.
+    Found {
+        /// Headers, and the contents of the manifests.
+        staged: Vec<(SignedHeader, Contents)>,
+    },
+    /// A release that is being seeded here can be sent already, while its copy is synced. `Present` or `Failed` follows.
+    Offered {
+        /// Header of the release.
+        header: SignedHeader,
+        /// Contents of its manifest.
+        contents: Contents,
+    },
+    /// A release was put into the store, for example by `baton release seed`.
+    Present {
+        /// Header of the release.
+        header: SignedHeader,
+        /// Contents of its manifest.
+        contents: Contents,
+        /// Whether it was seeded on this node, so that the mesh gets it from here.
+        origin: bool,
+    },
+    /// The directory tree exists.
+    Prepared {
+        /// Release that was prepared.
+        release: ReleaseId,
+        /// Contents of its manifest.
+        contents: Contents,
+        /// Chunks that are already in the tree.
+        have: Bitmap,
+    },
+    /// The release is whole, verified and synced.
+    Sealed {
+        /// Release that was sealed.
+        release: ReleaseId,
+    },
+    /// A check has ended.
+    Checked {
+        /// Release that was checked.
+        release: ReleaseId,
+        /// Description of the files that differ from the manifest, if any do.
+        damage: Option<String>,
+    },
+    /// The scrub in the background has found a file whose content has changed by itself.
+    Corrupt {
+        /// Release with that file.
+        release: ReleaseId,
+    },
+    /// The disk has no room for a release that is seeded here.
+    NoRoomToSeed {
+        /// Missing bytes, as far as known.
+        missing: u64,
+    },
+    /// The disk has no room for the release.
+    NoRoom {
+        /// Release that does not fit.
+        release: ReleaseId,
+        /// Missing bytes, as far as known.
+        missing: u64,
+        /// Needed and free space, in words.
+        reason: String,
+    },
+    /// A step failed.
+    Failed {
+        /// Release of the failed step.
+        release: ReleaseId,
+        /// Cause.
+        reason: String,
+    },
+    /// News of chunks that have no release yet.
+    Portion(PortionEvent),
+}
+
+fn count(chunks: &[ChunkRef]) -> u32 {
+    u32::try_from(chunks.len()).unwrap_or(u32::MAX)
+}
+
+/// Parts of a manifest that the state machines need.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Contents {
+    /// Distinct chunks, in the order of the files.
+    pub chunks: Arc<[ChunkRef]>,
+    /// Service definition, if the release has one.
+    pub service: Option<ServiceSpec>,
+}
+
+/// Outputs of a [`ReleaseManager`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReleaseOutput {
+    /// Command for the store.
+    Store(StoreCommand),
+    /// Object for the swarm to fetch or serve.
+    Want(Want),
+    /// Release for the swarm to drop.
+    Unwant(ReleaseId),
+    /// Release that was staged, or no longer is.
+    Changed(ReleaseId),
+}
+
+#[derive(Clone, Debug)]
+enum StagingStep {
+    FetchingManifest,
+    Preparing,
+    FetchingContent,
+    Sealing,
+    /// The release is being seeded here, and others get it already.
+    Offered,
+    Staged,
+    /// The release is staged, and nothing starts from it until the result is there.
+    Checking {
+        /// Check that was asked for meanwhile. The running one may have passed a file before it was changed.
+        next: Option<CheckScope>,
+    },
+    Failed {
+        reason: String,
+        again_at: Instant,
+    },
+}
+
+impl StagingStep {
+    fn is_staged(&self) -> bool {
+        matches!(self, Self::Staged | Self::Checking { .. })
+    }
+}
+
+#[derive(Clone, Debug)]
+struct LocalRelease {
+    signed: SignedHeader,
+    header: Header,
+    contents: Option<Contents>,
+    step: StagingStep,
+    /// Damage that the last check has found. It is repaired if the release is staged.
+    damage: Option<String>,
+    /// Error of the last attempt, until a later one has got further. A retry on a slow disk would otherwise look like progress.
+    failure: Option<String>,
+}
+
+/// Manager of the releases on one node.
+#[derive(Debug)]
+pub struct ReleaseManager {
+    mesh: MeshId,
+    releases: BTreeMap<ReleaseId, LocalRelease>,
+    /// Releases on the disk without a signature of this mesh, as after an import.
+    unsigned: BTreeSet<ReleaseId>,
+    outputs: VecDeque<ReleaseOutput>,
+}
+
+impl ReleaseManager {
+    /// Creates a manager that accepts only releases signed by a publisher of `mesh`, whatever the replicated state
+    /// says. No other release is ever fetched, staged or started.
+    pub fn new(mesh: MeshId) -> Self {
+        Self {
+            mesh,
+            releases: BTreeMap::new(),
+            unsigned: BTreeSet::new(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    fn verify(&self, signed: &SignedHeader) -> Option<Header> {
+        // The log refuses releases of revoked keys. What runs already must be able to start again.
+        let known = KnownCredentials::default();
+        baton_release::trust::release::verify(signed, self.mesh, &known)
+            .ok()
+            .map(|trusted| trusted.header)
+    }
+
+    /// Starts to fetch a release, unless it is known already.
+    pub fn fetch(&mut self, signed: &SignedHeader) {
+        let id = signed.id();
+        if self.releases.contains_key(&id) || self.releases.len() >= RELEASES_MAX {
+            return;
+        }
+        let Some(header) = self.verify(signed) else { return };
+        let step = StagingStep::FetchingManifest;
+        self.releases.insert(
+            id,
+            LocalRelease {
+                signed: signed.clone(),
+                header,
+                contents: None,
+                step,
+                damage: None,
+                failure: None,
+            },
+        );
+        self.begin(id);
+    }
+
+    /// Gives a release on the disk the signature that it lacks. The store does that when it is to fetch a release that it has.
+    pub fn endorse(&mut self, signed: &SignedHeader) {
+        if self.unsigned.contains(&signed.id()) {
+            self.fetch(signed);
+        }
+    }
+
+    /// Fetches a release from the start.
+    pub(super) fn begin(&mut self, id: ReleaseId) {
+        let Some(local) = self.releases.get_mut(&id) else { return };
+        local.step = StagingStep::FetchingManifest;
+        let chunks: Arc<[ChunkRef]> = local.header.manifest.clone().into();
+        let have = Bitmap::empty(count(&chunks));
+        let header = local.signed.clone();
+        self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Begin { header }));
+        self.want(id, Part::Manifest, chunks, have, false);
+    }
+
+    fn want(
+        &mut self,
+        release: ReleaseId,
+        part: Part,
+        chunks: Arc<[ChunkRef]>,
+        have: Bitmap,
+        origin: bool,
+    ) {
+        let priority = match part {
+            Part::Manifest => MANIFEST_PRIORITY,
+            Part::Content => 0,
+        };
+        let object = ObjectId { release, part };
+        let want = Want { object, chunks, have, origin, priority };
+        self.outputs.push_back(ReleaseOutput::Want(want));
+    }
+
+    /// Continues once the swarm has written every chunk of `object`.
+    pub fn complete(&mut self, object: ObjectId) {
+        let Some(local) = self.releases.get_mut(&object.release) else { return };
+        let release = object.release;
+        let command = match (&local.step, object.part) {
+            (StagingStep::FetchingManifest, Part::Manifest) => {
+                local.step = StagingStep::Preparing;
+                StoreCommand::Prepare { release }
+            }
+            (StagingStep::FetchingContent, Part::Content) => {
+                local.step = StagingStep::Sealing;
+                StoreCommand::Seal { release }
+            }
+            _ => return,
+        };
+        self.outputs.push_back(ReleaseOutput::Store(command));
+    }
+
+    /// Handles an event of the store.
+    pub fn stored(&mut self, now: Instant, event: StoreEvent) {
+        match event {
+            StoreEvent::Found { staged } => {
+                for (header, contents) in staged {
+                    self.present(&header, contents, false);
+                }
+            }
+            StoreEvent::Present { header, contents, origin } => {
+                self.present(&header, contents, origin);
+            }
+            StoreEvent::Offered { header, contents } => {
+                // A seed that repairs a release leaves it as it is until its own copy is ready.
+                if !self.releases.contains_key(&header.id()) {
+                    self.serve(&header, contents, StagingStep::Offered, true);
+                }
+            }
+            StoreEvent::Prepared { release, contents, have } => {
+                let Some(local) = self.releases.get_mut(&release) else { return };
+                let chunks = Arc::clone(&contents.chunks);
+                local.contents = Some(contents);
+                (local.step, local.failure) = (StagingStep::FetchingContent, None);
+                self.want(release, Part::Content, chunks, have, false);
+            }
+            StoreEvent::Sealed { release } => {
+                let Some(local) = self.releases.get_mut(&release) else { return };
+                (local.step, local.failure) = (StagingStep::Staged, None);
+                self.outputs.push_back(ReleaseOutput::Changed(release));
+            }
+            StoreEvent::Checked { release, damage } => self.checked(release, damage),
+            StoreEvent::Corrupt { release } => self.check(release, CheckScope::Doubtful),
+            StoreEvent::NoRoomToSeed { .. } | StoreEvent::Portion(_) => {}
+            StoreEvent::NoRoom { release, reason, .. } | StoreEvent::Failed { release, reason } => {
+                let Some(local) = self.releases.get_mut(&release) else { return };
+                local.failure = Some(reason.clone());
+                local.step = StagingStep::Failed { reason, again_at: now.after(RETRY_PAUSE) };
+                self.outputs.push_back(ReleaseOutput::Unwant(release));
+            }
+        }
+    }
+
+    /// Starts to check a release, if it is staged. One that is being fetched is verified anyway.
+    pub fn check(&mut self, release: ReleaseId, scope: CheckScope) {
+        let Some(local) = self.releases.get_mut(&release) else { return };
+        match &mut local.step {
+            StagingStep::Staged => {
+                (local.step, local.damage) = (StagingStep::Checking { next: None }, None);
+                self.outputs
+                    .push_back(ReleaseOutput::Store(StoreCommand::Check { release, scope }));
+            }
+            StagingStep::Checking { next } if *next != Some(CheckScope::All) => *next = Some(scope),
+            _ => {}
+        }
+    }
+
+    fn checked(&mut self, release: ReleaseId, damage: Option<String>) {
+        let local = self.releases.get_mut(&release);
+        let Some(local) = local.filter(|it| it.step.is_staged()) else { return };
+        let ended = core::mem::replace(&mut local.step, StagingStep::Staged);
+        if let (StagingStep::Checking { next: Some(scope) }, None) = (ended, &damage) {
+            return self.check(release, scope);
+        }
+        if damage.is_some() {
+            // The manifest is not fetched first: nodes with different damage must go on serving it, to repair each other.
+            (local.step, local.damage) = (StagingStep::Preparing, damage);
+            let header = local.signed.clone();
+            let commands = [StoreCommand::Begin { header }, StoreCommand::Prepare { release }];
+            self.outputs.extend(commands.map(ReleaseOutput::Store));
+        }
+        self.outputs.push_back(ReleaseOutput::Changed(release));
+    }
+
+    /// Records a release of which every chunk is here, and sends it to others. Returns false if it lacks a signature of this mesh.
+    fn serve(
+        &mut self,
+        signed: &SignedHeader,
+        contents: Contents,
+        step: StagingStep,
+        origin: bool,
+    ) -> bool {
+        let id = signed.id();
+        let Some(header) = self.verify(signed) else { return false };
+        let parts = [
+            (Part::Manifest, header.manifest.clone().into()),
+            (Part::Content, Arc::clone(&contents.chunks)),
+        ];
+        let local = LocalRelease {
+            signed: signed.clone(),
+            header,
+            contents: Some(contents),
+            step,
+            damage: None,
+            failure: None,
+        };
+        let earlier = self.releases.insert(id, local);
+        // A second request would begin the first pass anew.
+        if !earlier.is_some_and(|it| matches!(it.step, StagingStep::Offered)) {
+            for (part, chunks) in parts {
+                let all = Bitmap::full(count(&chunks));
+                self.want(id, part, chunks, all, origin);
+            }
+        }
+        true
+    }
+
+    fn present(&mut self, signed: &SignedHeader, contents: Contents, origin: bool) {
+        let id = signed.id();
+        if !self.serve(signed, contents, StagingStep::Staged, origin) {
+            self.unsigned.insert(id);
+            return;
+        }
+        self.unsigned.remove(&id);
+        self.outputs.push_back(ReleaseOutput::Changed(id));
+        if origin {
+            // The store keeps a seeded release until `Retain` first names it, and then only while it is named.
+            self.retain_known();
+        }
+    }
+
+    /// Requests a release's missing chunks as if for the first time. After a long stall, the neighbors may have wrong
+    /// information about this node.
+    pub fn ask_anew(&mut self, release: ReleaseId) {
+        let fetching = |local: &&LocalRelease| matches!(local.step, StagingStep::FetchingContent);
+        if self.releases.get(&release).filter(fetching).is_some() {
+            self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Prepare { release }));
+        }
+    }
+
+    /// Drops every release that is not in `keep`.
+    pub fn retain(&mut self, keep: &BTreeSet<ReleaseId>) {
+        let gone: Vec<_> = self.releases.keys().filter(|id| !keep.contains(id)).copied().collect();
+        if gone.is_empty() {
+            return;
+        }
+        for id in gone {
+            self.releases.remove(&id);
+            self.outputs.push_back(ReleaseOutput::Unwant(id));
+            self.outputs.push_back(ReleaseOutput::Changed(id));
+        }
+        self.retain_known();
+    }
+
+    fn retain_known(&mut self) {
+        let keep = self.releases().collect();
+        self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Retain { keep }));
+    }
+
+    /// Retries failed transfers whose pause is over.
+    pub fn wake(&mut self, now: Instant) {
+        let due = |local: &LocalRelease| matches!(local.step, StagingStep::Failed { again_at, .. } if again_at <= now);
+        let due: Vec<_> =
+            self.releases.iter().filter(|(_, it)| due(it)).map(|(id, _)| *id).collect();
+        for id in due {
+            self.begin(id);
+        }
+    }
+
+    /// Returns when [`ReleaseManager::wake`] has something to do.
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        let again_at = |local: &LocalRelease| match local.step {
+            StagingStep::Failed { again_at, .. } => Some(again_at),
+            _ => None,
+        };
+        self.releases.values().map(again_at).fold(None, earliest)
+    }
+
+    /// Returns the next output.
+    pub fn poll_output(&mut self) -> Option<ReleaseOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// Whether a release is whole, verified and synced.
+    pub fn is_staged(&self, release: ReleaseId) -> bool {
+        self.releases.get(&release).is_some_and(|local| local.step.is_staged())
+    }
+
+    /// Whether a release is staged, and no check of it is under way.
+    pub fn is_startable(&self, release: ReleaseId) -> bool {
+        self.releases.get(&release).is_some_and(|local| matches!(local.step, StagingStep::Staged))
+    }
+
+    /// Whether the store is working on a release, which needs nothing from other nodes meanwhile.
+    pub fn waits_for_disk(&self, release: ReleaseId) -> bool {
+        let step = self.releases.get(&release).map(|local| &local.step);
+        matches!(
+            step,
+            Some(
+                StagingStep::Preparing
+                    | StagingStep::Sealing
+                    | StagingStep::Offered
+                    | StagingStep::Checking { .. }
+            )
+        )
+    }
+
+    /// Returns the damage that the last check of a release has found, repaired or not.
+    pub fn damage(&self, release: ReleaseId) -> Option<&str> {
+        self.releases.get(&release)?.damage.as_deref()
+    }
+
+    /// Whether a release is damaged, and not repaired yet.
+    pub fn is_damaged(&self, release: ReleaseId) -> bool {
+        self.damage(release).is_some() && !self.is_staged(release)
+    }
+
+    /// Returns the staged releases.
+    pub fn staged(&self) -> impl Iterator<Item = ReleaseId> {
+        self.releases.iter().filter(|(_, local)| local.step.is_staged()).map(|(id, _)| *id)
+    }
+
+    /// Returns releases that are not staged yet.
+    pub fn fetching(&self) -> impl Iterator<Item = ReleaseId> {
+        self.releases.iter().filter(|(_, local)| !local.step.is_staged()).map(|(id, _)| *id)
+    }
+
+    /// Returns the errors of releases whose last attempt failed, or that wait for their repair.
+    pub fn troubles(&self) -> impl Iterator<Item = (ReleaseId, String)> {
+        self.releases.iter().filter_map(|(id, local)| match &local.step {
+            StagingStep::Failed { reason, .. } => {
+                Some((*id, text::shorten(reason, TROUBLE_BYTES_MAX)))
+            }
+            StagingStep::Staged | StagingStep::Checking { .. } => None,
+            _ => local
+                .damage
+                .as_ref()
+                .or(local.failure.as_ref())
+                .map(|it| (*id, text::shorten(it, TROUBLE_BYTES_MAX))),
+        })
+    }
+
+    /// Returns all releases, staged or not.
+    pub fn releases(&self) -> impl Iterator<Item = ReleaseId> {
+        self.releases.keys().copied()
+    }
+
+    /// Returns the headers of all releases, staged or not.
+    pub fn headers(&self) -> impl Iterator<Item = (&SignedHeader, &Header)> {
+        self.releases.values().map(|local| (&local.signed, &local.header))
+    }
+
+    /// Returns the name of the service that a release is for, if this node has the release or fetches it.
+    pub fn service_name(&self, release: ReleaseId) -> Option<&ServiceName> {
+        self.releases.get(&release).map(|local| &local.header.service)
+    }
+
+    /// Returns a release's service definition, once its manifest is here.
+    pub fn service(&self, release: ReleaseId) -> Option<&ServiceSpec> {
+        self.releases.get(&release)?.contents.as_ref()?.service.as_ref()
+    }
+}

@@ -1,0 +1,383 @@
+//! Report of a node about its services: the evidence on which the leader grants permits.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::agent::balancer::{BalancerReading, BalancerStatus};
+use crate::agent::gates::GateReadings;
+use crate::agent::remark::Remark;
+use crate::agent::requests::Details;
+use crate::agent::visit::real_site::SiteVisit;
+use crate::agent::visit::{Site, VisitReport};
+use crate::agent::worker_orders::Orders;
+use crate::fleet::suspension::Closure;
+use crate::released_text;
+use crate::slot::Slot;
+use baton_base::codec::Field;
+use baton_base::id::{GroupName, Incarnation, PermitId, ReleaseId, RevisionId, RolloutId, Round};
+
+/// Answer to the leader's question. Also sent unasked when something changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// Last round in which a leader asked this node. The evidence is aged from the start of that round.
+    pub round: Round,
+    /// Current incarnation of the node.
+    pub incarnation: Incarnation,
+    /// Releases that are whole, verified and synced on the node's disk.
+    pub staged: BTreeSet<ReleaseId>,
+    /// Releases that are being fetched, with the share on disk, in thousandths.
+    pub fetching: BTreeMap<ReleaseId, u16>,
+    /// Errors of releases whose last transfer attempt failed.
+    pub troubles: BTreeMap<ReleaseId, String>,
+    /// Status of the node's service in each of its groups.
+    pub services: BTreeMap<GroupName, ServiceReport>,
+    /// Open permit for maintenance under which nobody uses the node's services any more, so that the work may begin.
+    pub out_under: Option<PermitId>,
+    /// Latest reading of the local balancer, for each group that the node watches.
+    pub balancers: BTreeMap<GroupName, BalancerReading>,
+    /// Readings of the gates that the node can measure.
+    pub gates: GateReadings,
+    /// Releases whose files the node is linking, syncing or checking. Its share in `fetching` stands still meanwhile.
+    #[serde(with = "Field::<4>")]
+    pub awaits_disk: BTreeSet<ReleaseId>,
+    /// Lines in the configuration of the local balancer that work against baton.
+    #[serde(with = "Field::<5>")]
+    pub remarks: BTreeMap<GroupName, Vec<Remark>>,
+    /// Site that this balancer has in front of each group that it reaches by HTTP.
+    #[serde(with = "Field::<5>")]
+    pub sites: BTreeMap<GroupName, Site>,
+    /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
+    #[serde(with = "Field::<6>")]
+    pub old_sites: BTreeSet<GroupName>,
+    /// Visits of real sites that the leader has just ordered.
+    #[serde(with = "Field::<6>")]
+    pub site_visits: BTreeMap<GroupName, SiteVisit>,
+    /// Orders under which no forbidden worker runs here any more.
+    #[serde(with = "Field::<6>")]
+    pub workers: Orders,
+    /// Sites that this balancer has closed, each with its maintenance.
+    #[serde(with = "Field::<6>")]
+    pub closures: BTreeMap<GroupName, Closure>,
+}
+
+impl Report {
+    /// Removes what a mesh below the sixth level cannot carry.
+    pub(super) fn lower_to_fifth(&mut self) {
+        (self.old_sites, self.site_visits, self.workers, self.closures) = Default::default();
+        self.sites.values_mut().for_each(|site| site.headers.clear());
+        for ServiceReport { visit, .. } in self.services.values_mut() {
+            (visit.is_on, visit.lacks_page, visit.missing_files) = Default::default();
+        }
+        for reading in self.balancers.values_mut() {
+            if let BalancerStatus::Seen(servers) = &mut reading.status {
+                servers
+                    .values_mut()
+                    .for_each(|server| (server.routes, server.stalled) = (None, None));
+            }
+        }
+    }
+
+    /// Removes what a mesh below the fifth level cannot carry.
+    pub(super) fn lower_to_fourth(&mut self) {
+        self.services
+            .values_mut()
+            .for_each(|it| (it.visit, it.is_checked_as_whole) = (VisitReport::default(), false));
+        self.sites.clear();
+        self.remarks.clear();
+        for reading in self.balancers.values_mut() {
+            if let BalancerStatus::Seen(servers) = &mut reading.status {
+                for server in servers.values_mut() {
+                    (server.address, server.failing_paths) = Default::default();
+                    server.requests.iter_mut().for_each(|it| it.details = Details::default());
+                }
+            }
+        }
+    }
+
+    /// Removes what a mesh below the fourth level cannot carry.
+    pub(super) fn lower(&mut self) {
+        self.awaits_disk.clear();
+        for service in self.services.values_mut() {
+            (service.failing, service.crashes, service.foreign_port) = (None, None, None);
+            (service.notes, service.is_half_given_back) = (None, false);
+            (service.files, service.has_hooks) = (FilesReport::default(), false);
+            service.settings = SettingsReport::default();
+        }
+        for reading in self.balancers.values_mut() {
+            if let BalancerStatus::Seen(servers) = &mut reading.status {
+                servers.values_mut().for_each(|server| {
+                    (server.requests, server.has_http_check, server.waiting) = (None, false, 0)
+                });
+            }
+        }
+    }
+
+    /// Whether `other` has the same evidence for granting and beginning permits. Any change is reported at once.
+    pub fn says_the_same(&self, other: &Self) -> bool {
+        self.services == other.services
+            && self.staged == other.staged
+            && self.incarnation == other.incarnation
+            && self.balancers == other.balancers
+            && self.out_under == other.out_under
+            && self.gates == other.gates
+            && self.site_visits == other.site_visits
+            && self.workers == other.workers
+            && self.closures == other.closures
+    }
+}
+
+/// Status of one service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceReport {
+    /// Release that runs, or is meant to run.
+    pub release: Option<ReleaseId>,
+    /// Availability of the service.
+    pub condition: Condition,
+    /// Slot of that release.
+    pub slot: Slot,
+    /// Instance in the other slot.
+    pub spare: Option<SpareReport>,
+    /// Memory, if there is too little of it for a second instance.
+    pub shortage: Option<MemoryShortage>,
+    /// Reason why a worker of the service does not run.
+    pub worker_failure: Option<String>,
+    /// Release whose static files the service has got, too, or the error at that.
+    pub assets: Option<(ReleaseId, Result<(), String>)>,
+    /// Kind of the failure, if the service is meant to run and does not pass its probe.
+    #[serde(with = "Field::<4>")]
+    pub failing: Option<Failing>,
+    /// Crashes since the daemon has started.
+    #[serde(with = "Field::<4>")]
+    pub crashes: Option<CrashReport>,
+    /// Warning that another program has the port of the service.
+    #[serde(with = "Field::<4>")]
+    pub foreign_port: Option<String>,
+    /// Notes on users' files, with the rollout in which they were made.
+    #[serde(with = "Field::<4>")]
+    pub notes: Option<(RolloutId, Vec<String>)>,
+    /// Whether a `baton unadopt` has been interrupted.
+    #[serde(with = "Field::<4>")]
+    pub is_half_given_back: bool,
+    /// Facts about the files of the service.
+    #[serde(with = "Field::<4>")]
+    pub files: FilesReport,
+    /// Whether hooks take the server out of its balancers.
+    #[serde(with = "Field::<4>")]
+    pub has_hooks: bool,
+    /// Facts about the group's settings on this server.
+    #[serde(with = "Field::<4>")]
+    pub settings: SettingsReport,
+    /// Facts from the visits of the service.
+    #[serde(with = "Field::<5>")]
+    pub visit: VisitReport,
+    /// Whether the only balancer that is known checks the whole server, and so could not tell two slots apart.
+    #[serde(with = "Field::<5>")]
+    pub is_checked_as_whole: bool,
+}
+
+/// Facts about the settings of a group on one server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsReport {
+    /// Revision with which the service was last started.
+    pub revision: RevisionId,
+    /// The first few names for which the server has values of its own.
+    pub overrides: Vec<String>,
+}
+
+/// Names of overridden settings that a service reports.
+pub const OVERRIDES_MAX: usize = 20;
+
+/// Facts about the files of a service: those of its releases, and those of its users.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FilesReport {
+    /// Whether the release under way, or else the installed one, has no process that answers requests.
+    pub has_no_process: bool,
+    /// Release under way, if the server would go to it by a switch of files, which takes nothing out of service.
+    pub switches_to: Option<ReleaseId>,
+    /// The first few paths of `persist`, databases first.
+    pub persist: Vec<String>,
+}
+
+/// Notes that a service reports for one rollout. Its daemon's log has all of them.
+pub const NOTES_MAX: usize = 6;
+
+/// Way in which a service fails its probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Failing {
+    /// The process was ready and still accepts connections, so it may serve some pages.
+    Partly,
+    /// The process has never got ready, refuses connections, or is gone.
+    Wholly,
+}
+
+/// Ends of a service's processes that nobody has asked for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrashReport {
+    /// Number of the crashes.
+    pub count: u32,
+    /// Release of the last one.
+    pub release: ReleaseId,
+    /// Cause of the last one, with the last lines of output.
+    pub reason: String,
+}
+
+impl ServiceReport {
+    /// Returns the status of a service with one instance.
+    pub fn new(release: Option<ReleaseId>, condition: Condition) -> Self {
+        Self {
+            release,
+            condition,
+            slot: Slot::First,
+            spare: None,
+            shortage: None,
+            worker_failure: None,
+            assets: None,
+            failing: None,
+            crashes: None,
+            foreign_port: None,
+            notes: None,
+            is_half_given_back: false,
+            is_checked_as_whole: false,
+            has_hooks: false,
+            files: FilesReport::default(),
+            settings: SettingsReport::default(),
+            visit: VisitReport::default(),
+        }
+    }
+
+    /// Returns the condition of the spare instance, if that runs `release`.
+    pub fn spare_on(&self, release: ReleaseId) -> Option<&Condition> {
+        self.spare.as_ref().filter(|spare| spare.release == release).map(|spare| &spare.condition)
+    }
+
+    /// Returns the condition of the instance that runs `release`.
+    pub fn condition_on(&self, release: ReleaseId) -> Option<&Condition> {
+        if self.release == Some(release) { Some(&self.condition) } else { self.spare_on(release) }
+    }
+}
+
+/// Status of the instance that runs beside the one in service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpareReport {
+    /// Release that runs, or is meant to run.
+    pub release: ReleaseId,
+    /// Readiness of the instance to take over.
+    pub condition: Condition,
+    /// Whether the balancers may not have been told yet to send nothing to the instance.
+    pub in_use: bool,
+}
+
+/// Memory of a server on which a second instance would not fit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryShortage {
+    /// Memory of the running instance, in MiB.
+    pub used_mib: u64,
+    /// Memory that the server has left, in MiB.
+    pub available_mib: u64,
+}
+
+/// Availability of a service. Only [`Condition::Available`] is proof.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    /// Ready for `min_healthy` without a restart, and not being taken out of service.
+    Available,
+    /// No release is installed.
+    Absent,
+    /// Seen not to be ready.
+    Unready {
+        /// Last observed problem.
+        reason: String,
+    },
+    /// Being taken out of service, switched or started under a permit.
+    Moving {
+        /// Name of the step.
+        step: String,
+    },
+    /// The process is gone and no longer restarted: only a permit or an operator brings it back. A repair may be
+    /// granted on this evidence.
+    Dead {
+        /// Last observed problem.
+        reason: String,
+    },
+    /// Ready, but for less than `min_healthy`.
+    Settling,
+    /// Not probed since the process or the daemon started. This proves nothing, and justifies no repair.
+    Unseen,
+    /// Ready for `min_healthy` under a permit, but not every balancer is seen to send. The permit stays open until they
+    /// all do.
+    AwaitsBalancer,
+    /// Stopped by a person, and only a person starts it again. No permit is granted to such a member.
+    SwitchedOff {
+        /// How to start it again.
+        reason: String,
+    },
+    /// Being taken out of use for maintenance, and still getting new requests after its `drain.timeout`.
+    Undrained {
+        /// Description of what still uses the service.
+        obstacle: String,
+    },
+}
+
+/// Describes the connections that have outlasted a drain.
+pub fn left_open_in_words(count: u32) -> String {
+    let subject = if count == 1 { "connection was" } else { "connections were" };
+    format!("{count} {subject} still open after drain.timeout")
+}
+
+impl Condition {
+    /// Returns a step after a drain that has left this many connections open. The number is part of the text, because every
+    /// released daemon must be able to read the report.
+    pub fn moving(step: &str, left_open: u32) -> Self {
+        let step = match left_open {
+            0 => step.to_owned(),
+            count => format!("{step}; {}", left_open_in_words(count)),
+        };
+        Self::Moving { step }
+    }
+
+    /// Returns the number that was given to [`Condition::moving`], unless it is 0.
+    pub fn left_open(&self) -> Option<u32> {
+        let Self::Moving { step } = self else { return None };
+        released_text::step(step).left_open
+    }
+
+    /// Whether the service is proven to serve.
+    pub fn is_available(&self) -> bool {
+        matches!(self, Self::Available)
+    }
+
+    /// Whether nothing is wrong with the service, and only time keeps it from being available.
+    pub fn is_starting(&self) -> bool {
+        match self {
+            Self::Moving { step } => released_text::step(step).is_starting,
+            other => matches!(other, Self::Settling | Self::Unseen),
+        }
+    }
+
+    /// Returns what keeps the service from getting ready, if it has been seen to fail.
+    pub fn cause(&self) -> Option<&str> {
+        match self {
+            Self::Unready { reason } | Self::Dead { reason } | Self::SwitchedOff { reason } => {
+                Some(reason)
+            }
+            Self::Moving { step } => released_text::step(step).cause,
+            _ => None,
+        }
+    }
+
+    /// Returns words that complete the sentence "The service is".
+    pub fn in_words(&self) -> String {
+        match self {
+            Self::Absent => "without an installed release".to_owned(),
+            Self::Available | Self::AwaitsBalancer => "ready".to_owned(),
+            Self::Settling => "ready, but not yet for as long as min_healthy".to_owned(),
+            Self::Unready { reason } => format!("not ready: {reason}"),
+            Self::Unseen => "not probed yet".to_owned(),
+            Self::Moving { step } => step.clone(),
+            Self::Dead { reason } => format!("dead: {reason}"),
+            Self::SwitchedOff { reason } => reason.clone(),
+            Self::Undrained { obstacle } => format!("not drained in time: {obstacle}"),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Choice of the releases that a node keeps on disk besides those that it needs.
+//!
+//! A node needs the releases that its groups run, roll out or may roll back to. It also keeps those that an operator
+//! may still ask for: releases that no rollout has brought yet, and the last ones in service. If the disk is too small,
+//! these are deleted one by one, failed ones first.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::fleet::group::Group;
+use crate::fleet::rollout::{Rollout, RolloutPhase};
+use baton_base::id::{GroupName, ReleaseId, Sequence, ServiceName};
+use baton_release::header::Header;
+
+/// Releases per service that are fetched or kept before a rollout brings them.
+const AHEAD_MAX: usize = 3;
+
+/// Releases that one group has had, according to the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct History {
+    /// Service whose releases the group runs.
+    pub service: ServiceName,
+    /// Highest sequence that a rollout completed. No older release can be rolled out for the first time.
+    pub sequence: Option<Sequence>,
+    /// Releases that the group may go back to, the latest first.
+    pub returnable: Vec<ReleaseId>,
+    /// Releases whose rollouts were rolled back.
+    pub failed: BTreeSet<ReleaseId>,
+}
+
+impl History {
+    /// Returns the history of `group`, which runs releases of `service`.
+    pub fn of(group: &Group, service: ServiceName) -> Self {
+        let turned_back =
+            |rollout: &&Rollout| matches!(rollout.phase, RolloutPhase::RolledBack { .. });
+        let failed = group.rollouts.iter().filter(turned_back).map(|rollout| rollout.release);
+        Self {
+            service,
+            sequence: group.sequence,
+            returnable: group.returnable().collect(),
+            failed: failed.collect(),
+        }
+    }
+
+    /// Whether a rollout can still bring this release to the group for the first time.
+    fn can_bring(&self, header: &Header) -> bool {
+        self.service == header.service && self.sequence.is_none_or(|last| header.sequence > last)
+    }
+}
+
+/// Whether a node whose groups have these histories fetches a release before any rollout needs it.
+pub fn is_ahead(histories: &BTreeMap<GroupName, History>, header: &Header) -> bool {
+    histories.values().any(|history| history.can_bring(header))
+}
+
+/// Returns the releases among `here` that are kept while there is room. The last is deleted first.
+pub fn optional_releases<'a>(
+    histories: &BTreeMap<GroupName, History>,
+    here: impl Iterator<Item = (ReleaseId, &'a Header)>,
+) -> Vec<ReleaseId> {
+    let failed = |release: &ReleaseId| histories.values().any(|it| it.failed.contains(release));
+    let mut ahead: BTreeMap<&ServiceName, BTreeSet<_>> = BTreeMap::new();
+    let mut known = BTreeSet::new();
+    for (release, header) in here {
+        known.insert(release);
+        // A node that only seeds for others has no group of that service.
+        let for_others = histories.values().all(|history| history.service != header.service);
+        if for_others || is_ahead(histories, header) {
+            let rank = (!failed(&release), header.sequence, release);
+            ahead.entry(&header.service).or_default().insert(rank);
+        }
+    }
+    let ahead = ahead.values().flat_map(|ranks| ranks.iter().rev().take(AHEAD_MAX));
+    let (good, bad): (Vec<_>, Vec<_>) = ahead.partition(|(good, ..)| *good);
+    let release = |(_, _, release): &(bool, Sequence, ReleaseId)| *release;
+    let returnable = histories.values().flat_map(|history| &history.returnable).copied();
+    let all = good.into_iter().map(release).chain(returnable).chain(bad.into_iter().map(release));
+    all.filter(|release| known.remove(release)).collect() // each once, at its highest rank
+}

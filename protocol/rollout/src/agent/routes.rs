@@ -1,0 +1,164 @@
+//! Requests by their route: a method, and a path with its ids folded. Any client chooses these, so they are bounded and made harmless.
+
+use core::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use baton_spec::route::{METHODS, fold_path};
+
+/// Bytes of a route.
+pub const ROUTE_BYTES_MAX: usize = 110;
+
+/// Routes in a table. When it is full, the least used quarter is forgotten.
+const ROUTES_MAX: usize = 1_024;
+
+/// Counts with a route in one reading of a balancer, for all its servers together, and at least for each.
+const COUNTS_MAX: usize = 512;
+const COUNTS_OF_SERVER_MIN: usize = 16;
+
+/// End of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Outcome {
+    /// The status was below 400.
+    Served,
+    /// The answer was a redirect that sets a cookie.
+    CookieRedirect,
+    /// The status was this one, from 400 on. A broken connection has 502.
+    Error(u16),
+    /// The client has given up after a second or more.
+    Hung,
+}
+
+/// Requests of one route that have ended alike.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteCount {
+    /// Route, such as `POST /orders/:id`; empty for all that a reading has no room for.
+    pub route: String,
+    /// End of the requests.
+    pub outcome: Outcome,
+    /// Number of the requests.
+    pub count: u32,
+}
+
+/// Returns the route of a method and a path as in `GET /orders/17`; an empty one if the text is no such request.
+pub fn fold(request: &str) -> String {
+    let known = request
+        .split_once(' ')
+        .filter(|(method, path)| METHODS.contains(method) && path.starts_with('/'));
+    let mut route =
+        known.map(|(method, path)| format!("{method} {}", fold_path(path))).unwrap_or_default();
+    route.truncate(ROUTE_BYTES_MAX);
+    route
+}
+
+/// Bounded map of routes, in which paths that fail or come once cannot crowd out those that work again and again.
+#[derive(Debug, Default)]
+pub struct RouteTable<V>(BTreeMap<String, (u32, V)>);
+
+impl<V: Default> RouteTable<V> {
+    /// Returns the value of a route that has just had requests.
+    pub fn touch(&mut self, route: &str, has_worked: bool) -> &mut V {
+        if self.0.len() >= ROUTES_MAX && !self.0.contains_key(route) {
+            let mut all = Vec::from_iter(core::mem::take(&mut self.0));
+            all.sort_by_cached_key(|(route, (uses, _))| rank(route, *uses));
+            self.0.extend(all.into_iter().take(ROUTES_MAX / 4 * 3));
+        }
+        let (uses, value) = self.0.entry(route.to_owned()).or_default();
+        *uses = uses.saturating_add(has_worked.into());
+        value
+    }
+
+    /// Returns a key by which the most important route comes first.
+    pub fn rank(&self, route: &str) -> Reverse<u32> {
+        rank(route, self.uses(route))
+    }
+
+    /// Returns the number of readings in which a route has worked.
+    pub fn uses(&self, route: &str) -> u32 {
+        self.0.get(route).map_or(0, |(uses, _)| *uses)
+    }
+
+    /// Returns all routes.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
+        self.0.iter().map(|(route, (_, value))| (route.as_str(), value))
+    }
+
+    /// Changes all values, and forgets the routes for which `stays` returns false.
+    pub fn retain(&mut self, mut stays: impl FnMut(&mut V) -> bool) {
+        self.0.retain(|_, (_, value)| stays(value));
+    }
+
+    /// Returns the requests of one among `servers` as a reading can carry them.
+    pub fn summarize(
+        &mut self,
+        ended: BTreeMap<(String, Outcome), u32>,
+        servers: usize,
+    ) -> Vec<RouteCount> {
+        let mut counts =
+            Vec::from_iter(ended.into_iter().map(|((route, outcome), count)| RouteCount {
+                route,
+                outcome,
+                count,
+            }));
+        for served in counts.iter().filter(|ended| ended.outcome <= Outcome::CookieRedirect) {
+            self.touch(&served.route, true);
+        }
+        counts.sort_by_cached_key(|ended| self.rank(&ended.route));
+        let (room, mut others) =
+            ((COUNTS_MAX / servers.max(1)).max(COUNTS_OF_SERVER_MIN), BTreeMap::new());
+        for RouteCount { outcome, count, .. } in counts.drain(room.min(counts.len())..) {
+            *others.entry(outcome).or_default() += count;
+        }
+        counts.extend(others.into_iter().map(|(outcome, count)| RouteCount {
+            route: String::new(),
+            outcome,
+            count,
+        }));
+        counts
+    }
+}
+
+/// Routes that change something weigh more, because they are rare beside the pages of a large site.
+fn rank(route: &str, uses: u32) -> Reverse<u32> {
+    let is_write = uses > 1 && METHODS.iter().skip(3).any(|method| route.starts_with(method));
+    Reverse(uses.saturating_mul(if is_write { 8 } else { 1 }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_secrets_and_signs_are_folded_and_names_stay() {
+        for (request, route) in [
+            ("GET /", "GET /"),
+            ("POST /api/v2/orders/7/add-to-cart/?a=1", "POST /api/v2/orders/:id/add-to-cart/"),
+            ("GET /u/0b9e4a52-6f0c-4d0e-9a57-3f1f4c2b7d11.json", "GET /u/:id.json"),
+            ("GET /blog/why-we-like-rust", "GET /blog/:id"),
+            ("GET /reset/kQzXbTfRwYnLpA", "GET /reset/:id"),
+            ("GET /assets/app.3fa81c.woff2", "GET /assets/:id.woff2"),
+            ("POST /wp-login.php", "POST /wp-login.php"),
+            ("GET /<!here> `x`/größe.ö", "GET /:id/:id"),
+            ("`id` /", ""),
+        ] {
+            assert_eq!(fold(request), route);
+        }
+    }
+
+    #[test]
+    fn a_scanner_crowds_out_no_known_route_whatever_it_is_answered() {
+        let mut table = RouteTable::<()>::default();
+        let known = |outcome| (("GET /z".to_owned(), outcome), 1);
+        (0..2).for_each(|_| drop(table.summarize([known(Outcome::Served)].into(), 2)));
+        for (round, outcome) in
+            [Outcome::Served, Outcome::Error(404), Outcome::Error(500)].into_iter().enumerate()
+        {
+            let scan = (0..5_000).map(|path| ((format!("GET /{round}/{path}"), outcome), 1));
+            let counts = table.summarize(scan.chain([known(Outcome::Hung)]).collect(), 2);
+            assert_eq!((counts[0].route.as_str(), counts.len()), ("GET /z", COUNTS_MAX / 2 + 1));
+            assert_eq!(counts.iter().map(|ended| ended.count).sum::<u32>(), 5_001);
+            assert!(table.iter().count() <= ROUTES_MAX);
+        }
+    }
+}

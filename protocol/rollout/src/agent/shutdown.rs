@@ -1,0 +1,247 @@
+//! Drain of one instance at the shutdown of its machine (rule Shutdown of `docs/safety.md`).
+//!
+//! ```text
+//! Withdraw → RunHook → Wait → Count ⇄ Wait
+//!                               ↓
+//!                              Stop
+//! ```
+//! Unlike the drain under a permit, this one cannot fail or be called off: the machine goes down in any case. So each step has a
+//! time limit. The driver carries out [`ShutdownDrain::step`], and passes its end to [`ShutdownDrain::handle`].
+
+use core::fmt;
+use core::time::Duration;
+
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+use baton_spec::service::Drain;
+
+/// Reason why a service is not ready from the start of the shutdown on.
+pub const REASON: &str = "the server is shutting down";
+
+/// Least time that a balancer gets to see that the service goes: HAProxy asks an agent every 2 s by default. A longer
+/// `balancer_delay` wins.
+const BALANCER_SEES_WITHIN: Duration = Duration::from_secs(3);
+
+/// Time for the hook. The drain and the stop must still fit into systemd's 90 s.
+const HOOK_WITHIN: Duration = Duration::from_secs(10);
+
+/// Pause between two counts of the unanswered requests.
+const COUNT_EVERY: Duration = Duration::from_millis(100);
+
+/// Task of the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Report a failed probe with [`REASON`], and let the agent check answer "down". Do not report that the service has ended,
+    /// because an end would count against its release.
+    Withdraw,
+    /// Run the hook `before_drain`, if there is one.
+    RunHook {
+        /// Time after which the hook is given up.
+        within: Duration,
+    },
+    /// Do nothing for this time.
+    Wait(Duration),
+    /// Count the requests that wait for an answer.
+    Count {
+        /// Time after which the count is given up.
+        within: Duration,
+    },
+    /// Stop the service. This is the last step.
+    Stop,
+}
+
+/// End of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// The node and the agent check know that the service goes.
+    Withdrawn,
+    /// The hook has ended, with or without success, or there is none.
+    HookEnded,
+    /// Number of unanswered requests; `None` if they cannot be counted.
+    Counted(Option<usize>),
+    /// The time that the step names is over.
+    Timeout,
+}
+
+/// Wait that was given up, with its time limit. The driver logs it as a warning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overdue {
+    /// The hook still runs.
+    Hook(Duration),
+    /// Some requests are still unanswered.
+    Requests(Duration),
+}
+
+impl fmt::Display for Overdue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Hook(limit) => write!(f, "the hook before_drain has not ended within {limit:?}"),
+            Self::Requests(limit) => write!(f, "requests are not answered within {limit:?}"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Withdrawing,
+    RunningHook,
+    AwaitingBalancers,
+    Counting { until: Instant, left: Duration },
+    Pausing { until: Instant, left: Duration },
+    Stopping,
+}
+
+/// Drain of one instance whose machine shuts down.
+#[derive(Clone, Debug)]
+pub struct ShutdownDrain {
+    state: State,
+    /// Time after which no balancer sends any more.
+    delay: Duration,
+    timeout: Duration,
+}
+
+impl ShutdownDrain {
+    /// Begins the drain, with the settings of the running release.
+    pub fn new(drain: &Drain, has_agent_check: bool) -> Self {
+        let delay = match has_agent_check && !mutant::active(Mutant::ShutdownUnseen) {
+            true => drain.balancer_delay.max(BALANCER_SEES_WITHIN),
+            false => drain.balancer_delay,
+        };
+        Self { state: State::Withdrawing, delay, timeout: drain.timeout }
+    }
+
+    /// Returns the present step. Its times count from the last call of [`Self::handle`].
+    pub fn step(&self) -> Step {
+        match self.state {
+            State::Withdrawing => Step::Withdraw,
+            State::RunningHook => Step::RunHook { within: HOOK_WITHIN },
+            State::AwaitingBalancers => Step::Wait(self.delay),
+            State::Counting { left, .. } => Step::Count { within: left },
+            State::Pausing { left, .. } => Step::Wait(left.min(COUNT_EVERY)),
+            State::Stopping => Step::Stop,
+        }
+    }
+
+    /// Ends the present step, and returns the wait that is given up by that. An input that belongs to another step is ignored.
+    pub fn handle(&mut self, now: Instant, input: Input) -> Option<Overdue> {
+        let mut overdue = None;
+        self.state = match (self.state, input) {
+            (State::Withdrawing, Input::Withdrawn) => State::RunningHook,
+            // The delay begins only now, because the hook may be what tells the balancer.
+            (State::RunningHook, Input::HookEnded) => State::AwaitingBalancers,
+            (State::RunningHook, Input::Timeout) => {
+                overdue = Some(Overdue::Hook(HOOK_WITHIN));
+                State::AwaitingBalancers
+            }
+            (State::AwaitingBalancers, Input::Timeout) => {
+                State::Counting { until: now.after(self.timeout), left: self.timeout }
+            }
+            (State::Counting { until, .. }, Input::Counted(Some(1..)))
+                if !mutant::active(Mutant::ShutdownCutsRequests) =>
+            {
+                State::Pausing { until, left: until.since(now) }
+            }
+            (State::Counting { .. }, Input::Counted(_)) => State::Stopping,
+            (State::Pausing { until, .. }, Input::Timeout) if now < until => {
+                State::Counting { until, left: until.since(now) }
+            }
+            (State::Counting { .. } | State::Pausing { .. }, Input::Timeout) => {
+                overdue = Some(Overdue::Requests(self.timeout));
+                State::Stopping
+            }
+            (state, _) => state,
+        };
+        overdue
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn at(millis: u64) -> Instant {
+        Instant::from_micros(millis * 1000)
+    }
+
+    /// Returns a drain whose hook runs, with a timeout of 30 s.
+    fn withdrawn(balancer_delay: Duration, has_agent_check: bool) -> ShutdownDrain {
+        let settings = Drain {
+            listen: None,
+            timeout: 30 * SECOND,
+            balancer_delay,
+            return_delay: None,
+            on_timeout: Default::default(),
+        };
+        let mut drain = ShutdownDrain::new(&settings, has_agent_check);
+        assert_eq!(drain.step(), Step::Withdraw);
+        assert_eq!(drain.handle(at(0), Input::Withdrawn), None);
+        assert_eq!(drain.step(), Step::RunHook { within: 10 * SECOND });
+        drain
+    }
+
+    /// Returns a drain that has begun to count after 4 s.
+    fn counting() -> ShutdownDrain {
+        let mut drain = withdrawn(SECOND, true);
+        drain.handle(at(1000), Input::HookEnded);
+        drain.handle(at(4000), Input::Timeout);
+        assert_eq!(drain.step(), Step::Count { within: 30 * SECOND });
+        drain
+    }
+
+    #[test]
+    fn a_balancer_that_asks_the_agent_gets_three_seconds_at_least() {
+        for (delay, has_agent_check, wait) in
+            [(0, false, 0), (1, false, 1), (1, true, 3), (8, true, 8)]
+        {
+            let mut drain = withdrawn(delay * SECOND, has_agent_check);
+            assert_eq!(drain.handle(at(500), Input::HookEnded), None);
+            assert_eq!(drain.step(), Step::Wait(wait * SECOND));
+        }
+    }
+
+    #[test]
+    fn a_hook_that_hangs_is_given_up_and_the_balancer_still_gets_its_time() {
+        let mut drain = withdrawn(SECOND, true);
+        let overdue = drain.handle(at(10_000), Input::Timeout).unwrap();
+        assert_eq!(overdue.to_string(), "the hook before_drain has not ended within 10s");
+        assert_eq!(drain.handle(at(10_001), Input::HookEnded), None);
+        assert_eq!(drain.step(), Step::Wait(3 * SECOND));
+    }
+
+    #[test]
+    fn the_service_stops_when_its_last_request_is_answered() {
+        let mut drain = counting();
+        drain.handle(at(4000), Input::Counted(Some(2)));
+        assert_eq!(drain.step(), Step::Wait(COUNT_EVERY));
+        drain.handle(at(4100), Input::Timeout);
+        assert_eq!(drain.step(), Step::Count { within: Duration::from_millis(29_900) });
+        assert_eq!(drain.handle(at(4100), Input::Counted(Some(0))), None);
+        assert_eq!(drain.step(), Step::Stop);
+    }
+
+    #[test]
+    fn requests_that_cannot_be_counted_are_not_waited_for() {
+        let mut drain = counting();
+        assert_eq!(drain.handle(at(4000), Input::Counted(None)), None);
+        assert_eq!(drain.step(), Step::Stop);
+    }
+
+    #[test]
+    fn unanswered_requests_get_the_whole_timeout_and_no_more() {
+        let mut drain = counting();
+        drain.handle(at(33_960), Input::Counted(Some(1)));
+        assert_eq!(drain.step(), Step::Wait(Duration::from_millis(40)));
+        let overdue = drain.handle(at(34_000), Input::Timeout).unwrap();
+        assert_eq!(overdue.to_string(), "requests are not answered within 30s");
+        assert_eq!(drain.step(), Step::Stop);
+    }
+
+    #[test]
+    fn a_count_that_hangs_ends_with_the_timeout() {
+        let mut drain = counting();
+        assert_eq!(drain.handle(at(34_000), Input::Timeout), Some(Overdue::Requests(30 * SECOND)));
+        assert_eq!(drain.step(), Step::Stop);
+    }
+}

@@ -1,0 +1,279 @@
+//! Choice of the servers for a balancer that can neither ask agents nor check servers, such as the free nginx. The node beside it
+//! does both, and gives the balancer the result by a reload.
+
+use core::net::SocketAddr;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::agent::balancer::{AgentLink, Server, Weighting};
+use crate::fleet::canary::Weight;
+use crate::slot::{ServerName, Slot};
+use baton_base::id::ReleaseId;
+use baton_base::time::Instant;
+
+/// Checks in a row that must fail before a server is taken out.
+const FAILURES_MAX: u32 = 3;
+
+/// Time for which the last instance of a release still serves the files of its pages, after it has lost its users. Its drain waits.
+pub const FILES_LINGER: Duration = Duration::from_secs(3);
+
+/// End of a question to an agent whose answer is to have a second line, with the release. An agent of baton 0.5 answers nothing to it.
+pub const ASKS_FOR_RELEASE: &str = " release";
+
+/// Result of one question to the agent of a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The service is ready. With the weight 0, it drains.
+    Up(Weight),
+    /// The service must not be used.
+    Down,
+    /// The agent does not know the state of the service, or cannot be asked. Its last answer stays in force.
+    Nothing(AgentLink),
+}
+
+/// Knowledge of one server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lane {
+    /// Weight that the agent has named last; `None` if it has said that the service is down.
+    advised: Option<Weight>,
+    link: AgentLink,
+    /// Checks in a row that have failed.
+    failures: u32,
+    /// Release that the agent has named last.
+    release: Option<ReleaseId>,
+    /// Time at which the instance was last seen to have users, or at which it was first seen to drain after that.
+    served_at: Option<(Instant, Use)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Use {
+    Serving,
+    Draining,
+}
+
+impl Lane {
+    /// Returns a server that the balancer has not had. It gets users once a check passes, unless its agent objects. A second slot
+    /// needs the word of its agent.
+    pub fn new(slot: Slot) -> Self {
+        let advised = slot.pick([Some(Weight::FULL), None]);
+        Self {
+            advised,
+            link: AgentLink::Works,
+            failures: FAILURES_MAX,
+            release: None,
+            served_at: None,
+        }
+    }
+
+    /// Returns a server as an earlier daemon has left it in the balancer.
+    pub fn resumed(weight: Option<Weight>) -> Self {
+        Self {
+            advised: weight,
+            link: AgentLink::Works,
+            failures: 0,
+            release: None,
+            served_at: None,
+        }
+    }
+
+    /// Takes the answer of the agent, and whether the port of the service has accepted a connection.
+    pub fn observe(&mut self, answer: &Answer, accepts: bool) {
+        self.failures = match (accepts, self.wish()) {
+            (true, _) => 0,
+            (false, Some(_)) => self.failures.saturating_add(1),
+            // A server that is out returns only with a check that passes. After a quick restart, it would otherwise get users until
+            // its third failure, and that is enough to close its permit.
+            (false, None) => FAILURES_MAX,
+        };
+        (self.advised, self.link) = match *answer {
+            Answer::Up(weight) => (Some(weight), AgentLink::Works),
+            Answer::Down => (None, AgentLink::Works),
+            Answer::Nothing(link) => (self.advised, link),
+        };
+    }
+
+    /// Takes the release that the agent has named with its last answer. Without one, the earlier word stays in force.
+    pub fn observe_release(&mut self, now: Instant, release: Option<ReleaseId>) {
+        // An instance that has restarted during its drain has not passed its visit yet.
+        let is_replaced = release.is_some_and(|new| self.release.replace(new) != Some(new));
+        self.served_at = match self.served_at.filter(|_| !is_replaced) {
+            _ if self.wish().is_some() => Some((now, Use::Serving)),
+            Some((_, Use::Serving)) if self.drains() => Some((now, Use::Draining)),
+            draining => draining.filter(|_| self.drains()),
+        };
+    }
+
+    fn lingers(&self, now: Instant) -> bool {
+        matches!(self.served_at, Some((at, Use::Draining)) if now.since(at) < FILES_LINGER)
+            && !self.fails_check()
+    }
+
+    /// Returns whether the agent has said last that the service drains. A machine that shuts down says that it is down.
+    pub fn drains(&self) -> bool {
+        self.advised == Some(Weight(0))
+    }
+
+    fn wish(&self) -> Option<Weight> {
+        self.advised.filter(|it| *it > Weight(0))
+    }
+
+    fn fails_check(&self) -> bool {
+        self.failures >= FAILURES_MAX
+    }
+
+    /// Returns the server for a reading. `loaded` is the weight with which the balancer really sends to it.
+    pub fn seen(&self, at: SocketAddr, loaded: Option<Weight>) -> Server {
+        let state = match (loaded, self.advised) {
+            (Some(_), _) => "UP".to_owned(),
+            (None, None) => "DOWN (agent)".to_owned(),
+            (None, Some(Weight(0))) => "UP, weight 0".to_owned(),
+            (None, Some(_)) => format!("DOWN, because {at} accepts no connection from there"),
+        };
+        Server {
+            sends: loaded.is_some(),
+            fails_check: self.fails_check(),
+            weighting: Weighting::Exact(loaded.unwrap_or(Weight(0))),
+            state,
+            address: Some(at),
+            agent: self.link,
+            ..Server::up()
+        }
+    }
+}
+
+/// Returns the weights of the servers that are to get users. Checks never take all servers out: their cause may be the machine
+/// that checks, and nothing is lost by trying.
+pub fn weights<'a, K: Ord>(lanes: impl Iterator<Item = (K, &'a Lane)>) -> BTreeMap<K, Weight> {
+    let mut wishes = Vec::from_iter(lanes.filter_map(|(key, it)| Some((key, it.wish()?, it))));
+    if wishes.iter().any(|(.., lane)| !lane.fails_check()) {
+        wishes.retain(|(.., lane)| !lane.fails_check());
+    }
+    wishes.into_iter().map(|(key, weight, _)| (key, weight)).collect()
+}
+
+/// Returns the instances that may be asked for a file which another release lacks, each with its release. There are none unless
+/// two releases are in service.
+///
+/// These are the instances that have users, so none that awaits its visit. Pages of a release are still loading when its last
+/// instance loses its users, so that one stays for [`FILES_LINGER`].
+pub fn file_sources<'a, K: Ord>(
+    now: Instant,
+    lanes: impl Iterator<Item = (K, &'a Lane)>,
+) -> BTreeMap<K, ReleaseId> {
+    let (mut sources, mut lingering) = (BTreeMap::new(), Vec::new());
+    for (key, lane) in lanes {
+        match lane.release {
+            Some(release) if lane.wish().is_some() && !lane.fails_check() => {
+                sources.insert(key, release);
+            }
+            Some(release) if lane.lingers(now) => lingering.push((key, release)),
+            _ => {}
+        }
+    }
+    let in_service = BTreeSet::from_iter(sources.values().copied());
+    sources.extend(lingering.into_iter().filter(|(_, release)| !in_service.contains(release)));
+    let releases = BTreeSet::from_iter(sources.values()).len();
+    if in_service.is_empty() || releases < 2 { BTreeMap::new() } else { sources }
+}
+
+/// Returns the servers that the list on the disk has while none is to get users, so that a balancer which starts without this node
+/// serves. These are the ones that had users last. If there are none, they are those with one slot: of two, one is idle.
+/// An only server begins in its first slot.
+pub fn last_resort(
+    servers: &BTreeSet<ServerName>,
+    last_used: &BTreeSet<ServerName>,
+) -> BTreeSet<ServerName> {
+    let is_sole =
+        |it: &&ServerName| servers.iter().filter(|other| other.name == it.name).count() == 1;
+    let is_alone = servers.first().map(|it| &it.name) == servers.last().map(|it| &it.name);
+    match servers & last_used {
+        known if known.is_empty() && is_alone => servers.first().cloned().into_iter().collect(),
+        known if known.is_empty() => servers.iter().filter(is_sole).cloned().collect(),
+        known => known,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SILENCE: Answer = Answer::Nothing(AgentLink::Unreachable);
+
+    fn used(lanes: &[Lane]) -> Vec<usize> {
+        weights(lanes.iter().enumerate()).into_keys().collect()
+    }
+
+    #[test]
+    fn a_silent_agent_changes_nothing() {
+        let mut lanes =
+            [Lane::resumed(Some(Weight(11))), Lane::resumed(None), Lane::new(Slot::Second)];
+        lanes.iter_mut().for_each(|it| it.observe(&SILENCE, true));
+        assert_eq!(weights(lanes.iter().enumerate()), [(0, Weight(11))].into());
+    }
+
+    #[test]
+    fn checks_take_a_server_out_after_three_failures_and_never_all() {
+        let mut lanes = [Lane::resumed(Some(Weight::FULL)), Lane::resumed(Some(Weight::FULL))];
+        for (failing, left) in
+            [(0, &[0, 1][..]), (0, &[0, 1]), (0, &[1]), (1, &[1]), (1, &[1]), (1, &[0, 1])]
+        {
+            lanes[failing].observe(&SILENCE, false);
+            assert_eq!(used(&lanes), left);
+        }
+    }
+
+    #[test]
+    fn a_restarted_server_returns_only_with_a_check_that_passes() {
+        for out in [Answer::Up(Weight(0)), Answer::Down] {
+            let mut lanes = [Lane::resumed(Some(Weight::FULL)), Lane::resumed(Some(Weight::FULL))];
+            lanes[0].observe(&out, true);
+            for (accepts, wanted) in [(false, &[1][..]), (false, &[1]), (true, &[0, 1])] {
+                lanes[0].observe(&Answer::Up(Weight::FULL), accepts);
+                assert_eq!(used(&lanes), wanted);
+            }
+        }
+    }
+
+    #[test]
+    fn the_last_resort_is_never_an_idle_slot_or_a_server_that_was_taken_out_earlier() {
+        let of = |names: &str| names.split_whitespace().map(|it| it.parse().unwrap()).collect();
+        for (servers, last_used, wanted) in [
+            ("a a:2", "a:2", "a:2"),
+            ("a b", "b gone", "b"),
+            ("a b", "", "a b"),
+            ("a a:2 b", "gone", "b"),
+        ] {
+            assert_eq!(last_resort(&of(servers), &of(last_used)), of(wanted));
+        }
+    }
+
+    #[test]
+    fn a_drain_takes_the_last_server_out() {
+        let mut lanes = [Lane::resumed(Some(Weight::FULL))];
+        lanes[0].observe(&Answer::Up(Weight(0)), true);
+        assert!(used(&lanes).is_empty());
+    }
+
+    #[test]
+    fn only_the_last_instance_of_a_release_serves_its_files_for_a_moment_longer() {
+        let (old, new, up, drains) =
+            (ReleaseId([1; 32]), ReleaseId([2; 32]), Weight::FULL, Weight(0));
+        let mut lanes = [Lane::new(Slot::First), Lane::new(Slot::First)];
+        for (second, answers, asked) in [
+            (0, [(up, old), (up, old)], 0),
+            (1, [(drains, old), (up, old)], 0),
+            (2, [(drains, new), (up, old)], 0),
+            (9, [(up, new), (up, old)], 2),
+            (20, [(up, new), (drains, old)], 2),
+            (22, [(up, new), (drains, old)], 2),
+            (23, [(up, new), (drains, old)], 0),
+        ] {
+            let now = Instant::ZERO.after(Duration::from_secs(second));
+            for (lane, (weight, release)) in lanes.iter_mut().zip(answers) {
+                lane.observe(&Answer::Up(weight), true);
+                lane.observe_release(now, Some(release));
+            }
+            assert_eq!(file_sources(now, lanes.iter().enumerate()).len(), asked, "at {second} s");
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Task of a release that this server runs. It is started at most once under its permit, whatever happens to the daemon.
+
+use crate::agent::begin::{Beginning, HolderOutput};
+use crate::agent::controller::timing::REPEAT;
+use crate::fleet::command::{CloseProof, Command};
+use crate::fleet::permit::PermitPhase;
+use crate::fleet::task::{TaskOutcome, TaskRun};
+use baton_base::id::{Incarnation, Nonce, PermitId};
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+
+/// Open permit for a task, as its holder sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HeldTask {
+    /// Id of the permit.
+    pub permit: PermitId,
+    /// Progress of the permit in the log.
+    pub phase: PermitPhase,
+    /// Task to run.
+    pub run: TaskRun,
+}
+
+/// Action of the runtime for a task. The runtime answers with the result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TaskAction {
+    /// Run the task.
+    Start(PermitId, TaskRun),
+    /// Find out how the task ends or has ended. An earlier incarnation may have started it.
+    Find(PermitId, TaskRun),
+}
+
+/// Holder of permits for tasks on this node.
+#[derive(Debug)]
+pub(super) struct TaskHolder {
+    held: Option<HeldTask>,
+    /// Progress until the task may start.
+    beginning: Beginning,
+    /// Permit under which the runtime was told to start or to find the task.
+    ordered: Option<PermitId>,
+    /// Result, until the permit is closed.
+    ended: Option<(PermitId, TaskOutcome)>,
+    repeat_at: Instant,
+    action: Option<TaskAction>,
+}
+
+impl TaskHolder {
+    /// Creates a holder whose requests have higher numbers than `nonce`. It needs no journal: a permit that an earlier
+    /// incarnation has begun is never begun again.
+    pub(super) fn new(nonce: Nonce) -> Self {
+        Self {
+            held: None,
+            beginning: Beginning::without_journal(nonce),
+            ordered: None,
+            ended: None,
+            repeat_at: Instant::ZERO,
+            action: None,
+        }
+    }
+
+    /// Returns the open permit.
+    pub(super) fn permit(&self) -> Option<PermitId> {
+        self.held.as_ref().map(|held| held.permit)
+    }
+
+    /// Follows the log.
+    pub(super) fn follow(&mut self, held: Option<HeldTask>) {
+        if held.as_ref().map(|held| held.permit) != self.permit() {
+            self.beginning.stop();
+        }
+        self.held = held;
+    }
+
+    /// Takes every step that is due. `incarnation` is that of the node, once the log has confirmed it.
+    pub(super) fn advance(&mut self, now: Instant, incarnation: Option<Incarnation>) {
+        let Some(incarnation) = incarnation else { return };
+        let Some(HeldTask { permit, phase, run }) = self.held.clone() else { return };
+        if let Some((_, outcome)) = self.ended.as_ref().filter(|(ended, _)| *ended == permit) {
+            if now >= self.repeat_at {
+                self.repeat_at = now.after(REPEAT);
+                let proof = CloseProof::TaskEnded(outcome.clone());
+                self.beginning.propose(Command::Close { permit, incarnation, proof });
+            }
+            return;
+        }
+        if self.ordered == Some(permit) {
+            return;
+        }
+        let is_earlier = match phase {
+            PermitPhase::Granted => false,
+            PermitPhase::Begun { incarnation: begun, .. } => begun != incarnation,
+        };
+        if is_earlier && !mutant::active(Mutant::TaskForgotten) {
+            return self.order(permit, TaskAction::Find(permit, run));
+        }
+        self.beginning.advance(now, incarnation, permit, phase);
+        if self.beginning.has_begun() {
+            self.order(permit, TaskAction::Start(permit, run));
+        }
+    }
+
+    fn order(&mut self, permit: PermitId, action: TaskAction) {
+        self.ordered = Some(permit);
+        self.action = Some(action);
+    }
+
+    /// Takes the result of a task. The permit of an earlier task may have been closed by a person while it still ran.
+    pub(super) fn ended(&mut self, now: Instant, permit: PermitId, outcome: TaskOutcome) {
+        if self.permit() == Some(permit) {
+            self.ended = Some((permit, outcome));
+            self.repeat_at = now;
+        }
+    }
+
+    /// Repeats the request to begin soon, as the leader rejected it.
+    pub(super) fn not_taken(&mut self, now: Instant) {
+        self.beginning.not_taken(now);
+    }
+
+    /// Returns the next command for the leader.
+    pub(super) fn poll_command(&mut self) -> Option<Command> {
+        match self.beginning.poll_output()? {
+            HolderOutput::Propose(command) => Some(command),
+            HolderOutput::Persist(_) => None,
+        }
+    }
+
+    pub(super) fn poll_action(&mut self) -> Option<TaskAction> {
+        self.action.take()
+    }
+
+    /// Returns when [`TaskHolder::advance`] has something to do without any input.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        let permit = self.permit()?;
+        match &self.ended {
+            Some((ended, _)) if *ended == permit => Some(self.repeat_at),
+            _ if self.ordered == Some(permit) => None,
+            _ => self.beginning.poll_timeout(permit),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use super::*;
+    use baton_base::id::{LogIndex, ReleaseId, RolloutId};
+
+    const PERMIT: PermitId = PermitId { granted_at: LogIndex(9), ordinal: 0 };
+
+    /// Holder with the log's view of its permit.
+    struct Node {
+        holder: TaskHolder,
+        now: Instant,
+        incarnation: Incarnation,
+        phase: PermitPhase,
+        actions: Vec<TaskAction>,
+        proofs: Vec<CloseProof>,
+    }
+
+    fn run() -> TaskRun {
+        let (group, name) = ("web".parse().unwrap(), "migrate".parse().unwrap());
+        TaskRun { rollout: RolloutId::default(), group, release: ReleaseId([1; 32]), name }
+    }
+
+    impl Node {
+        fn new(incarnation: u64, phase: PermitPhase) -> Self {
+            let holder = TaskHolder::new(Nonce(1));
+            let (now, incarnation) = (Instant::ZERO, Incarnation(incarnation));
+            Self { holder, now, incarnation, phase, actions: Vec::new(), proofs: Vec::new() }
+        }
+
+        /// Lets a second pass, in which the log commits each request to begin.
+        fn passes(&mut self) {
+            self.now = self.now.after(Duration::from_secs(1));
+            for _ in 0..4 {
+                let held = HeldTask { permit: PERMIT, phase: self.phase, run: run() };
+                self.holder.follow(Some(held));
+                self.holder.advance(self.now, Some(self.incarnation));
+                while let Some(command) = self.holder.poll_command() {
+                    match command {
+                        Command::Begin { incarnation, nonce, .. } => {
+                            self.phase = PermitPhase::Begun { incarnation, nonce };
+                        }
+                        Command::Close { proof, .. } => self.proofs.push(proof),
+                        other => panic!("{other:?}"),
+                    }
+                }
+                self.actions.extend(self.holder.poll_action());
+            }
+        }
+    }
+
+    #[test]
+    fn a_task_starts_once_and_its_result_is_reported_until_the_permit_closes() {
+        let mut node = Node::new(1, PermitPhase::Granted);
+        (0..20).for_each(|_| node.passes());
+        assert_eq!(node.actions, [TaskAction::Start(PERMIT, run())]);
+        assert_eq!(node.proofs, []);
+        node.holder.ended(node.now, PERMIT, TaskOutcome::Succeeded);
+        (0..3).for_each(|_| node.passes());
+        assert!(node.proofs.len() > 1);
+        assert!(node.proofs.iter().all(|it| *it == CloseProof::TaskEnded(TaskOutcome::Succeeded)));
+    }
+
+    #[test]
+    fn a_restarted_daemon_looks_for_the_task_and_never_starts_it_again() {
+        let earlier = PermitPhase::Begun { incarnation: Incarnation(1), nonce: Nonce(5) };
+        let mut node = Node::new(2, earlier);
+        (0..20).for_each(|_| node.passes());
+        assert_eq!(node.actions, [TaskAction::Find(PERMIT, run())]);
+    }
+
+    #[test]
+    fn the_result_of_an_earlier_task_is_not_taken_for_that_of_this_one() {
+        let mut node = Node::new(1, PermitPhase::Granted);
+        node.passes();
+        node.holder.ended(node.now, PERMIT, TaskOutcome::Succeeded);
+        let earlier = PermitId { granted_at: LogIndex(3), ordinal: 0 };
+        let reason = "its server was fenced".to_owned();
+        node.holder.ended(node.now, earlier, TaskOutcome::Unknown { reason });
+        node.passes();
+        assert_eq!(node.proofs, [CloseProof::TaskEnded(TaskOutcome::Succeeded)]);
+    }
+}

@@ -1,0 +1,292 @@
+mod drain;
+mod holder;
+mod last_server;
+mod maintenance;
+mod permits;
+mod releases;
+mod units;
+mod watched;
+mod workers;
+
+use core::time::Duration;
+
+use super::controller::{Assignment, HeldPermit};
+use super::desired_state::DesiredState;
+use super::journal::Journal;
+use super::releases::{Contents, StoreCommand, StoreEvent};
+use super::report::Condition;
+use super::service::ServiceEvent;
+use super::{Agent, Input, Output};
+use crate::fleet::command::Command;
+use crate::fleet::group::Standing;
+use crate::fleet::permit::PermitPhase;
+use crate::fleet::tests::test_signer;
+use crate::slot::Slot;
+use baton_base::id::{GroupName, Incarnation, MeshId, PermitId, ReleaseId, RolloutId, Sequence};
+use baton_base::machine::Machine;
+use baton_base::rng::Rng;
+use baton_base::time::Instant;
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::signed_header::SignedHeader;
+use baton_release::header::Header;
+use baton_release::header::SignHeader as _;
+
+const RUNNING: ReleaseId = ReleaseId([7; 32]);
+
+fn web() -> GroupName {
+    "web".parse().expect("a name")
+}
+
+/// Returns the mesh whose publisher signs the releases of these tests.
+fn mesh() -> MeshId {
+    MeshId(test_signer().0.public())
+}
+
+fn agent() -> Agent {
+    let journal = Journal { installed: Some(RUNNING), ..Journal::default() };
+    Agent::new(mesh(), Incarnation(1), [(web(), journal)].into(), None, [].into(), Rng::new(1))
+}
+
+fn desired(groups: &[GroupName]) -> Input {
+    let assignment = Assignment {
+        standing: Standing::Counted,
+        installable: None,
+        wanted: None,
+        last_rollout: None,
+        min_healthy: Duration::ZERO,
+        attempt: None,
+        held: None,
+        watched: false,
+        is_behind: false,
+        may_be_down: false,
+        is_retry: false,
+        has_hooks: false,
+        mixes_files: false,
+        target: None,
+        persist: Vec::new(),
+        has_port: false,
+        canary: None,
+        outdated: None,
+        settings: Default::default(),
+        access: Default::default(),
+        side_by_side: None,
+        moving_slots: [false; 2],
+        loses_second: false,
+        leaves: false,
+        running: None,
+        standby: None,
+        assets_of: None,
+        upcoming: None,
+        goes_back: false,
+        shares_failures: false,
+        is_last: false,
+        visit: Default::default(),
+        site: None,
+    };
+    let assignments = groups.iter().map(|name| (name.clone(), assignment.clone())).collect();
+    Input::DesiredState(Box::new(DesiredState {
+        incarnation: Some(Incarnation(1)),
+        assignments,
+        ..DesiredState::default()
+    }))
+}
+
+fn upgrade() -> SignedHeader {
+    let header = Header {
+        service: "web".parse().expect("a name"),
+        version: "v2".parse().expect("a version"),
+        sequence: Sequence(2),
+        expires: None,
+        manifest: vec![ChunkRef::of(b"manifest")],
+        size_bytes: 1,
+        files: 1,
+        ready_path: None,
+        is_grpc: false,
+        has_once: false,
+        closed: Vec::new(),
+        intended: Default::default(),
+        build: None,
+        jobs: Vec::new(),
+        has_assets: false,
+        tasks: Vec::new(),
+        origin: None,
+    };
+    test_signer().1.sign(&header)
+}
+
+fn receive(agent: &mut Agent, events: impl IntoIterator<Item = ServiceEvent>) {
+    events.into_iter().for_each(|event| {
+        agent.handle(Instant::ZERO, Input::Service(Slot::First.of(&web()), event))
+    });
+}
+
+fn condition(agent: &Agent) -> Option<Condition> {
+    agent.report(Instant::ZERO).services.get(&web()).map(|it| it.condition.clone())
+}
+
+/// A restarted daemon probes its services at once, before the leader has sent it the log.
+#[test]
+fn all_that_was_seen_of_a_service_before_the_log_names_it_counts() {
+    let mut agent = agent();
+    let found = ServiceEvent::Found { running: Some(RUNNING) };
+    receive(&mut agent, [found, ServiceEvent::Probed(Ok(()))]);
+    agent.handle(Instant::ZERO, desired(&[web()]));
+    assert_eq!(condition(&agent), Some(Condition::Available));
+}
+
+#[test]
+fn what_runs_is_known_still_when_a_node_comes_back_into_a_group() {
+    let mut agent = agent();
+    agent.handle(Instant::ZERO, desired(&[web()]));
+    receive(&mut agent, [ServiceEvent::Found { running: Some(RUNNING) }]);
+    agent.handle(Instant::ZERO, desired(&[]));
+    assert_eq!(condition(&agent), None);
+    receive(&mut agent, [ServiceEvent::Probed(Ok(()))]);
+    agent.handle(Instant::ZERO, desired(&[web()]));
+    assert_eq!(condition(&agent), Some(Condition::Available));
+}
+
+#[test]
+fn a_new_member_is_starting_until_its_first_probe_ends_or_its_deadline_passes() {
+    let mut agent = agent();
+    let Input::DesiredState(mut state) = desired(&[web()]) else { panic!("no state") };
+    state.assignments.values_mut().for_each(|assignment| assignment.standing = Standing::New);
+    agent.handle(Instant::ZERO, Input::DesiredState(state));
+    receive(
+        &mut agent,
+        [ServiceEvent::Found { running: None }, ServiceEvent::Started { release: RUNNING }],
+    );
+    assert_eq!(condition(&agent), Some(Condition::moving("starting", 0)));
+    let late = agent.report(Instant::ZERO.after(Duration::from_secs(3600)));
+    assert_eq!(late.services[&web()].condition, Condition::Unseen);
+}
+
+/// Returns the desired state of a holder whose permit is in `phase`.
+fn held(release: ReleaseId, phase: PermitPhase) -> Input {
+    let (id, rollout) = (PermitId::default(), RolloutId::default());
+    let held = HeldPermit {
+        id,
+        rollout,
+        release,
+        phase,
+        failed: false,
+        may_start: true,
+        restart: false,
+        goes_back: false,
+        prepares: false,
+    };
+    let assignment = Assignment {
+        standing: Standing::Counted,
+        installable: None,
+        wanted: None,
+        last_rollout: None,
+        min_healthy: Duration::from_secs(1),
+        attempt: None,
+        watched: false,
+        is_behind: false,
+        may_be_down: false,
+        is_retry: false,
+        has_hooks: false,
+        mixes_files: false,
+        target: None,
+        persist: Vec::new(),
+        has_port: false,
+        canary: None,
+        outdated: None,
+        settings: Default::default(),
+        access: Default::default(),
+        held: Some(held),
+        side_by_side: None,
+        moving_slots: [false; 2],
+        loses_second: false,
+        leaves: false,
+        running: None,
+        standby: None,
+        assets_of: None,
+        upcoming: None,
+        goes_back: false,
+        shares_failures: false,
+        is_last: false,
+        visit: Default::default(),
+        site: None,
+    };
+    let assignments = [(web(), assignment)].into();
+    Input::DesiredState(Box::new(DesiredState {
+        incarnation: Some(Incarnation(1)),
+        assignments,
+        ..DesiredState::default()
+    }))
+}
+
+/// Confirms every write, and returns the last proposed command.
+fn settle(agent: &mut Agent, now: Instant) -> Option<Command> {
+    let mut proposed = None;
+    while let Some(output) = agent.poll_output() {
+        match output {
+            Output::Persist(batch) => agent.handle(now, Input::Persisted(batch.token)),
+            Output::Propose(command) => proposed = Some(command),
+            Output::Store(StoreCommand::Check { release, .. }) => {
+                agent.handle(now, Input::Store(StoreEvent::Checked { release, damage: None }));
+            }
+            _ => {}
+        }
+    }
+    proposed
+}
+
+#[test]
+fn a_server_that_waits_for_its_turn_checks_and_copies_the_release_and_goes_on_serving() {
+    let (mut agent, header) = (agent(), upgrade());
+    let (release, now) = (header.id(), Instant::ZERO);
+    let contents = Contents { chunks: [].into(), service: None };
+    agent.handle(
+        now,
+        Input::Store(StoreEvent::Present { header: header.clone(), contents, origin: false }),
+    );
+    let Input::DesiredState(mut state) = desired(&[web()]) else { panic!("no state") };
+    state.wanted.insert(release, header);
+    agent.handle(now, Input::DesiredState(state.clone()));
+    receive(
+        &mut agent,
+        [ServiceEvent::Found { running: Some(RUNNING) }, ServiceEvent::Probed(Ok(()))],
+    );
+    settle(&mut agent, now);
+    let mut take = |input| {
+        agent.handle(now, input);
+        let outputs = std::iter::from_fn(|| agent.poll_output());
+        Vec::from_iter(outputs.filter(|it| matches!(it, Output::Store(_) | Output::Service(..))))
+    };
+    state.assignments.values_mut().for_each(|it| it.upcoming = Some(release));
+    let check = StoreCommand::Check { release, scope: super::releases::CheckScope::Doubtful };
+    assert_eq!(take(Input::DesiredState(state.clone())), [Output::Store(check)]);
+    let copy = Output::Service(
+        Slot::First.of(&web()),
+        super::controller::ServiceAction::CopyAhead { release },
+    );
+    assert_eq!(take(Input::Store(StoreEvent::Checked { release, damage: None })), [copy]);
+    assert_eq!(take(Input::DesiredState(state)), []);
+    assert_eq!(condition(&agent), Some(Condition::Available));
+}
+
+/// The leader grants the next permit as soon as the log has closed this one, without another report.
+#[test]
+fn a_holder_says_that_it_serves_with_its_proof_and_not_after_it() {
+    let (mut agent, header) = (agent(), upgrade());
+    let (release, now) = (header.id(), Instant::ZERO);
+    let contents = Contents { chunks: [].into(), service: None };
+    agent.handle(now, Input::Store(StoreEvent::Present { header, contents, origin: false }));
+    agent.handle(now, held(release, PermitPhase::Granted));
+    receive(&mut agent, [ServiceEvent::Found { running: Some(RUNNING) }]);
+    let Some(Command::Begin { nonce, .. }) = settle(&mut agent, now) else { panic!("no request") };
+    agent.handle(now, held(release, PermitPhase::Begun { incarnation: Incarnation(1), nonce }));
+    settle(&mut agent, now);
+    receive(&mut agent, [ServiceEvent::Exited { reason: "stopped".to_owned() }]);
+    settle(&mut agent, now);
+    receive(&mut agent, [ServiceEvent::Started { release }, ServiceEvent::Probed(Ok(()))]);
+    assert_eq!(settle(&mut agent, now), None);
+    assert!(!condition(&agent).is_some_and(|it| it.is_available()), "ready, and not long enough");
+    let proven = now.after(Duration::from_secs(1));
+    agent.handle(proven, Input::Timeout);
+    assert!(matches!(settle(&mut agent, proven), Some(Command::Close { .. })));
+    assert_eq!(condition(&agent), Some(Condition::Available));
+}

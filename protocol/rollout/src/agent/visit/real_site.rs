@@ -1,0 +1,101 @@
+//! Visits of the real site, which the leader orders from the node beside a balancer (rule Real site of `docs/safety.md`).
+
+use core::net::SocketAddr;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::Tour;
+use baton_base::id::{GroupName, Term};
+use baton_base::time::Instant;
+
+/// Time within which the runtime answers an order.
+pub const VISITED_WITHIN: Duration = Duration::from_secs(40);
+
+/// Time for which a result is reported after the leader has last asked for it.
+const REPORTED_FOR: Duration = Duration::from_secs(2);
+
+/// Files that one order names.
+pub const FILES_MAX: usize = 32;
+
+/// Order for one visit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteOrder {
+    /// Id that the result repeats.
+    pub id: (Term, u64),
+    /// Addresses to which the balancer sends, by the release that answers there.
+    pub sides: BTreeMap<Side, BTreeSet<SocketAddr>>,
+    /// Whether tours are wanted even if nobody knows which release has answered them.
+    pub takes_any: bool,
+    /// Files that a new instance lacks.
+    pub files: BTreeSet<String>,
+}
+
+/// Release that has answered a visit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Side {
+    /// The release that the rollout replaces.
+    Old,
+    /// The release of the rollout.
+    New,
+    /// Any of the two.
+    Unknown,
+}
+
+/// Result of an order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteVisit {
+    /// Id of the order.
+    pub id: (Term, u64),
+    /// Front page and its files, as each release has answered.
+    pub tours: Vec<(Side, Tour)>,
+    /// Files of the order that the site serves without the group.
+    pub own_files: BTreeSet<String>,
+    /// Requests of the visit that the balancer has counted among those of users.
+    pub counted: u64,
+}
+
+#[derive(Debug)]
+enum State {
+    Running,
+    Reported(Instant, SiteVisit),
+}
+
+/// Visits of this node, one at a time for each group.
+#[derive(Debug, Default)]
+pub(in crate::agent) struct SiteVisits(BTreeMap<GroupName, State>);
+
+impl SiteVisits {
+    /// Takes an order, which the leader repeats until it has the result. Returns whether a visit begins.
+    pub(in crate::agent) fn begins(
+        &mut self,
+        now: Instant,
+        group: &GroupName,
+        order: &SiteOrder,
+    ) -> bool {
+        match self.0.get_mut(group) {
+            Some(State::Running) => {}
+            Some(State::Reported(since, visit)) if visit.id == order.id => *since = now,
+            _ => {
+                self.0.insert(group.clone(), State::Running);
+                return true;
+            }
+        }
+        false
+    }
+
+    pub(in crate::agent) fn ended(&mut self, now: Instant, group: GroupName, visit: SiteVisit) {
+        self.0.insert(group, State::Reported(now, visit));
+    }
+
+    pub(in crate::agent) fn report(&self, now: Instant) -> BTreeMap<GroupName, SiteVisit> {
+        let fresh = self.0.iter().filter_map(|(group, state)| match state {
+            State::Reported(since, visit) if now.since(*since) < REPORTED_FOR => {
+                Some((group.clone(), visit.clone()))
+            }
+            _ => None,
+        });
+        fresh.collect()
+    }
+}

@@ -1,0 +1,78 @@
+//! Readings of gates, from the servers that may judge a group.
+
+use std::collections::BTreeMap;
+
+use super::evidence::Evidence;
+use crate::agent::gates::GateReading;
+use crate::fleet::Fleet;
+use crate::fleet::roster::Member;
+use baton_base::id::{GateName, GroupName, NodeId, NodeName};
+use baton_base::time::Instant;
+
+impl Evidence {
+    /// Returns the latest readings of a gate for a group, each with the name of the server that measures it.
+    ///
+    /// Only servers that may read the balancers of the group are believed: whoever can say that a server is in service can
+    /// also say that a release is good.
+    pub fn gate_readings<'a>(
+        &'a self,
+        now: Instant,
+        fleet: &'a Fleet,
+        group: &'a GroupName,
+        gate: &'a GateName,
+    ) -> impl Iterator<Item = (&'a NodeName, &'a GateReading)> {
+        let offers = self.gate_offers(now, fleet, group, gate);
+        offers.filter_map(|(name, readings)| Some((name, readings.get(group)?)))
+    }
+
+    /// Returns why no server measures a gate for a group now; `None` if one does.
+    pub fn unmeasurable(
+        &self,
+        now: Instant,
+        fleet: &Fleet,
+        group: &GroupName,
+        gate: &GateName,
+    ) -> Option<String> {
+        if self.gate_offers(now, fleet, group, gate).next().is_some() {
+            return None;
+        }
+        let knows = |(node, _): &(&NodeId, &Member)| {
+            self.last_report(**node).is_some_and(|report| report.gates.contains_key(gate))
+        };
+        let (allowed, others): (Vec<_>, Vec<_>) = fleet
+            .members()
+            .iter()
+            .filter(knows)
+            .map(|(_, member)| member)
+            .partition(|member| member.rights.balancers.contains(group));
+        Some(match (allowed.first(), others.first()) {
+            (Some(Member { name, .. }), _) => {
+                format!("{name}, which measures the gate {gate}, is silent")
+            }
+            (None, Some(Member { name, .. })) => format!(
+                "{name} measures the gate {gate}, and may not do so for {group}. If it should: baton server allow {name} \
+                 --balancer {group}"
+            ),
+            (None, None) => format!(
+                "no server measures the gate {gate}: describe it in /etc/baton/node.toml of one, as [gates.{gate}], and \
+                 run there: baton config reload"
+            ),
+        })
+    }
+
+    /// Returns the servers that can measure a gate for a group, with their readings.
+    fn gate_offers<'a>(
+        &'a self,
+        now: Instant,
+        fleet: &'a Fleet,
+        group: &'a GroupName,
+        gate: &'a GateName,
+    ) -> impl Iterator<Item = (&'a NodeName, &'a BTreeMap<GroupName, GateReading>)> {
+        let reports = self.fresh_of(now, fleet, fleet.members().keys().copied());
+        reports.filter_map(move |(node, report)| {
+            let readings = report?.gates.get(gate)?;
+            let member = fleet.members().get(&node)?;
+            member.rights.balancers.contains(group).then_some((&member.name, readings))
+        })
+    }
+}

@@ -1,0 +1,95 @@
+//! Control server: if a release is suspect and no old server is left, one goes back to be compared (rule Control of `docs/safety.md`).
+
+use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
+use crate::coordinator::errors::history::second;
+use crate::fleet::command::{Decision, Verdict};
+use crate::fleet::control::CONTROLS_MAX;
+use crate::fleet::permit::Permit;
+use crate::fleet::policy::OnFailure;
+use crate::fleet::rollout::HoldReason;
+use baton_base::id::NodeId;
+use baton_base::level::Level;
+use baton_base::mutant::{self, Mutant};
+use baton_base::text;
+use baton_spec::task::TaskTime;
+
+/// Seconds in which the failures of a server make it the one that goes back.
+const RECENT_SECONDS: u64 = 10;
+
+impl<'a> RolloutEvaluation<'a> {
+    /// Returns the permit under which a server goes back.
+    pub(super) fn control_permit(self) -> Option<&'a Permit> {
+        self.permits().find(|permit| self.rollout.is_control(permit))
+    }
+
+    /// Whether each server has the release, or has its permit.
+    pub(super) fn lacks_old_server(self) -> bool {
+        self.fleet
+            .behind(self.group, self.rollout.release)
+            .all(|node| self.permits().any(|permit| permit.node == node))
+    }
+
+    /// Whether all users are on the release, and baton may take them off it without a proof. A task after the rollout may have
+    /// removed what the previous release needs.
+    pub(super) fn must_not_pause(self) -> bool {
+        let is_final = self
+            .rollout
+            .tasks
+            .iter()
+            .any(|task| task.title.when == TaskTime::After && task.permit.is_some());
+        self.fleet.level() >= Level::SIXTH
+            && self.group.policy.on_failure == OnFailure::Rollback
+            && self.lacks_old_server()
+            && !is_final
+            && !mutant::active(Mutant::NoServerReturns)
+    }
+
+    /// Whether a server could go back while another one stays on the release.
+    pub(super) fn can_have_control(self) -> bool {
+        self.rollout.switch.is_none() && !self.rollout.restart && self.group.counted().count() > 1
+    }
+
+    /// Returns the decision that sends a server back, if that is due.
+    pub(super) fn return_one(self, progress: &RolloutProgress) -> Option<Decision> {
+        let is_due = progress.guard.needs_control(self.now)
+            && self.rollout.controls < CONTROLS_MAX
+            && self.control_permit().is_none()
+            && self.can_have_control()
+            && self.must_not_pause();
+        let previous = self.rollout.previous.filter(|_| is_due)?;
+        if let Some(permit) = self.permits().find(|permit| !self.is_silent(permit.node)) {
+            return Some(self.verdict(Verdict::Compare(permit.node)));
+        }
+        // If one server is the cause, it shows that on the previous release.
+        let mut members = Vec::from_iter(self.group.counted());
+        members.sort_by_cached_key(|node| self.recent_failures(*node));
+        members.into_iter().rev().find_map(|node| {
+            let decision = self.grants(&[node].into(), previous, 1);
+            (!decision.grants.is_empty())
+                .then_some(Decision { verdict: Some(Verdict::Compare(node)), ..decision })
+        })
+    }
+
+    fn recent_failures(self, node: NodeId) -> u64 {
+        let (history, from) =
+            (self.evidence.requests(self.name), second(self.now).saturating_sub(RECENT_SECONDS));
+        history
+            .into_iter()
+            .flat_map(|history| history.seconds((node, self.rollout.release), from))
+            .map(|(_, count)| count.failed)
+            .fold(0, u64::saturating_add)
+    }
+
+    /// Pauses a rollout whose previous release no longer starts. The servers that still serve must not follow it.
+    pub(super) fn failed_control(self) -> Option<Verdict> {
+        let permit = self.control_permit()?;
+        Some(HoldReason::Other.pause(format!(
+            "requests have failed, so {} went back to {} for a comparison, and is not ready there: {}\nDeploy a correction. To go on with {}: baton rollout resume -g {}",
+            self.called(permit.node),
+            self.fleet.version_of(self.rollout.previous?),
+            text::shorten(permit.failure()?, WORDS_BYTES_MAX),
+            self.fleet.version_of(self.rollout.release),
+            self.name
+        )))
+    }
+}

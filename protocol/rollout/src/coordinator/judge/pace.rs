@@ -1,0 +1,62 @@
+//! Pace of a rollout, from which people get an estimate of the time left. No decision depends on it.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use baton_base::id::PermitId;
+use baton_base::time::Instant;
+
+/// Times for which the permits of a rollout stay open.
+#[derive(Debug, Default)]
+pub(super) struct Pace {
+    open_since: BTreeMap<PermitId, Instant>,
+    /// Typical time of the latest permits.
+    step: Option<Duration>,
+}
+
+impl Pace {
+    /// Notes which permits are open now.
+    pub(super) fn follow(&mut self, now: Instant, open: &BTreeSet<PermitId>) {
+        let step = &mut self.step;
+        self.open_since.retain(|permit, since| {
+            if !open.contains(permit) {
+                let took = now.since(*since);
+                *step = Some(step.map_or(took, |before| (before * 3 + took) / 4));
+            }
+            open.contains(permit)
+        });
+        for permit in open {
+            self.open_since.entry(*permit).or_insert(now);
+        }
+    }
+
+    /// Returns the time until `servers` are through, `limit` at once; `None` before the first server is.
+    pub(super) fn time_for(&self, now: Instant, servers: usize, limit: u32) -> Option<Duration> {
+        let (step, limit) = (self.step?, limit.max(1));
+        let rounds = u32::try_from(servers).ok()?.div_ceil(limit);
+        // Nobody knows how much longer a server needs that has taken twice the usual time.
+        if self.open_since.values().any(|since| now.since(*since) > step * 2) {
+            return None;
+        }
+        let begun = self.open_since.values().map(|since| now.since(*since).min(step)).min();
+        Some(step.saturating_mul(rounds).saturating_sub(begun.unwrap_or_default()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_server_shows_how_long_the_others_take() {
+        let at = |seconds| Instant::ZERO.after(Duration::from_secs(seconds));
+        let permit = |ordinal| [PermitId { ordinal, ..PermitId::default() }].into();
+        let mut pace = Pace::default();
+        pace.follow(at(0), &permit(0));
+        assert_eq!(pace.time_for(at(5), 6, 2), None);
+        pace.follow(at(10), &permit(1));
+        assert_eq!(pace.time_for(at(14), 5, 2), Some(Duration::from_secs(26)));
+        assert_eq!(pace.time_for(at(25), 5, 2), Some(Duration::from_secs(20)));
+        assert_eq!(pace.time_for(at(99), 5, 2), None);
+    }
+}

@@ -1,0 +1,183 @@
+//! State of a rollout that the leader keeps from one judgment to the next.
+
+use core::time::Duration;
+
+use super::error_guard::ErrorGuard;
+use super::pace::Pace;
+use super::starts::StartTimes;
+use crate::agent::controller::ailment::WORD_WITHIN;
+use crate::fleet::rollout::Rollout;
+use crate::fleet::switch::SwitchStep;
+use baton_base::id::{PermitId, RolloutId, Round};
+use baton_base::time::{Instant, earliest};
+
+/// Longest wait at the end of a rollout for reports that tell of its last step. The leader asks once a second.
+const LAST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long nothing may move before the rollout reports what blocks it.
+const BLOCKED_AFTER: Duration = Duration::from_secs(10);
+
+/// The same while a server links, syncs or checks the files of the release. On a busy server, 100,000 of them take a minute.
+const DISK_WORKS_FOR: Duration = Duration::from_secs(300);
+
+/// Pause before a blocked rollout reports another reason, as the text may change with each judgment.
+const TELL_AGAIN_AFTER: Duration = Duration::from_secs(30);
+
+/// How long to wait for the members' first answers. Before that, silence does not mean absence, and reports may be from
+/// an earlier attempt.
+const FIRST_REPORT_WITHIN: Duration = Duration::from_secs(5);
+
+/// Values that change with any progress of a rollout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Mark {
+    /// Index of the stage. A canary may begin the next one without any permit.
+    pub(super) stage: usize,
+    pub(super) switch: Option<SwitchStep>,
+    /// Permit that was granted last.
+    pub(super) newest: Option<PermitId>,
+    /// Servers that are not on the release yet.
+    pub(super) behind: usize,
+    /// Share of the release on these servers, in thousandths of one server's copy.
+    pub(super) fetched: u64,
+}
+
+/// Progress of a rollout. A new leader has none, and soaks again.
+#[derive(Debug, Default)]
+pub struct RolloutProgress {
+    /// Rollout, and how often it was resumed.
+    attempt: (RolloutId, u32),
+    pub(super) since: Instant,
+    soaking: Option<(usize, Instant)>,
+    /// Round and time from which the results of gates count, since the end of the soak.
+    gates_since: Option<(Round, Instant)>,
+    /// Latest progress, and since when it is unchanged.
+    still: Option<(Mark, Instant)>,
+    /// Last time at which a server worked on the files of the release.
+    disk_worked_at: Instant,
+    told_at: Option<Instant>,
+    pub(super) starts: StartTimes,
+    pub(super) pace: Pace,
+    pub(super) guard: ErrorGuard,
+    /// Time at which all servers ran the release.
+    pub(super) arrived_at: Option<Instant>,
+    /// Time since which a verdict against the release waits, because the failure may be shared.
+    hesitates_since: Option<Instant>,
+    /// Time since which only reports are missing for the end.
+    lacks_reports_since: Option<Instant>,
+    due: Option<Instant>,
+}
+
+impl RolloutProgress {
+    /// Returns when time alone may change the judgment.
+    pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
+        self.due.filter(|due| *due > now)
+    }
+
+    pub(super) fn start(&mut self, now: Instant, rollout: &Rollout) {
+        let attempt = (rollout.id, rollout.resumed);
+        if self.attempt != attempt {
+            *self = Self { attempt, since: now, ..Self::default() };
+        }
+        self.due = None;
+    }
+
+    fn wake_at(&mut self, at: Instant) {
+        self.due = earliest(self.due, Some(at));
+    }
+
+    /// Whether the members may not have answered yet in this attempt.
+    pub(super) fn is_early(&mut self, now: Instant) -> bool {
+        let until = self.since.after(FIRST_REPORT_WITHIN);
+        if now < until {
+            self.wake_at(until);
+        }
+        now < until
+    }
+
+    /// Whether a verdict has waited for long enough to see that a failure is not shared.
+    pub(super) fn has_hesitated(&mut self, now: Instant) -> bool {
+        now.since(*self.hesitates_since.get_or_insert(now)) >= WORD_WITHIN
+    }
+
+    /// Whether the end of the rollout still waits for missing reports.
+    pub(super) fn awaits_last_reports(&mut self, now: Instant) -> bool {
+        now.since(*self.lacks_reports_since.get_or_insert(now)) < LAST_REPORTS_WITHIN
+    }
+
+    /// Whether `stage` has soaked for `soak` by now.
+    pub(super) fn soaked(&mut self, now: Instant, stage: usize, soak: Duration) -> bool {
+        let since = match self.soaking {
+            Some((soaking, since)) if soaking == stage => since,
+            _ => {
+                self.gates_since = None;
+                now
+            }
+        };
+        self.soaking = Some((stage, since));
+        self.wake_at(since.after(soak));
+        now >= since.after(soak)
+    }
+
+    pub(super) fn soaks_since(&self, stage: usize) -> Option<Instant> {
+        self.soaking.filter(|(soaking, _)| *soaking == stage).map(|(_, since)| since)
+    }
+
+    pub(super) fn stop_soaking(&mut self) {
+        self.soaking = None;
+    }
+
+    /// Returns the first round whose results count for the gates of this stage, and the time since the end of the soak. The
+    /// first call after that names the `next` round. `within` is when to look again.
+    pub(super) fn gates_since(
+        &mut self,
+        now: Instant,
+        next: Round,
+        within: Duration,
+    ) -> (Round, Duration) {
+        let (round, since) = *self.gates_since.get_or_insert((next, now));
+        self.wake_at(since.after(within));
+        (round, now.since(since))
+    }
+
+    /// Records the progress, and returns whether the rollout has moved since the last call.
+    pub(super) fn moved(&mut self, now: Instant, mark: Mark) -> bool {
+        let last = self.still.filter(|(last, _)| *last == mark);
+        let moved = last.is_none() && self.still.is_some();
+        if last.is_none() {
+            self.still = Some((mark, now));
+        }
+        moved
+    }
+
+    /// Restarts the wait for progress, because nothing is wrong.
+    pub(super) fn go_on_waiting(&mut self, now: Instant) {
+        self.still = self.still.map(|(mark, _)| (mark, now));
+    }
+
+    /// Whether nothing has moved for long.
+    pub(super) fn is_stuck(&mut self, now: Instant) -> bool {
+        let since = self.still.map_or(now, |(_, since)| since);
+        // The step that follows the work of a disk gets the usual time, too.
+        let stuck_at =
+            since.max(self.disk_worked_at).after(BLOCKED_AFTER).min(since.after(DISK_WORKS_FOR));
+        self.wake_at(stuck_at);
+        now >= stuck_at
+    }
+
+    /// Records that a server works on the files of the release, which shows no other progress.
+    pub(super) fn disk_works(&mut self, now: Instant) {
+        self.disk_worked_at = now;
+    }
+
+    /// Whether a reason may be reported now. `blocked`: the rollout reports one already.
+    pub(super) fn may_tell(&mut self, now: Instant, blocked: bool) -> bool {
+        let not_before = self.told_at.map(|at| at.after(TELL_AGAIN_AFTER)).filter(|_| blocked);
+        let may = not_before.is_none_or(|at| now >= at);
+        if may {
+            self.told_at = Some(now);
+        } else if let Some(at) = not_before {
+            self.wake_at(at);
+        }
+        may
+    }
+}

@@ -1,0 +1,57 @@
+//! Requests that have waited for seconds. nginx logs them only when they end, and the last old server must not leave before that.
+
+use std::collections::BTreeMap;
+
+use crate::coordinator::errors::history::{CounterId, HISTORY_SECONDS, Second};
+use baton_base::id::ReleaseId;
+
+/// Seconds for which a reading holds.
+const FRESH_FOR: u64 = 3;
+
+/// Waiting requests of one group.
+#[derive(Debug, Default)]
+pub struct Stalls {
+    present: BTreeMap<CounterId, (Second, Option<ReleaseId>, u32)>,
+    /// Number in the whole group, in each second.
+    totals: BTreeMap<Second, u32>,
+}
+
+impl Stalls {
+    pub(in crate::coordinator) fn read(
+        &mut self,
+        now: Second,
+        id: CounterId,
+        release: Option<ReleaseId>,
+        count: u32,
+    ) {
+        self.present.insert(id, (now, release, count));
+        if !self.totals.contains_key(&now) {
+            self.present.retain(|_, (at, ..)| *at + FRESH_FOR >= now);
+            self.totals = self.totals.split_off(&now.saturating_sub(HISTORY_SECONDS));
+            self.totals.insert(now, self.sum(|_| true));
+        }
+    }
+
+    fn sum(&self, is_chosen: impl Fn(Option<ReleaseId>) -> bool) -> u32 {
+        self.present
+            .values()
+            .filter(|(_, release, _)| is_chosen(*release))
+            .map(|(.., count)| *count)
+            .fold(0, u32::saturating_add)
+    }
+
+    /// Returns the requests that wait for `release`, if they are far more than in the whole group before the second `from`, and else
+    /// 0. Long polls only move from one release to the other. `None` if no balancer tells.
+    pub fn unusual(&self, release: ReleaseId, from: Second) -> Option<u32> {
+        let mut earlier = Vec::from_iter(
+            self.totals.range(..=from.max(*self.totals.keys().next()?)).map(|(_, count)| *count),
+        );
+        // The median leaves out an earlier release that has hung.
+        earlier.sort_unstable();
+        let usual =
+            earlier.get(earlier.len() / 2).max(self.totals.get(&from)).copied().unwrap_or_default();
+        let (own, others) =
+            (self.sum(|own| own == Some(release)), self.sum(|own| own != Some(release)));
+        Some(if own.saturating_sub(1) > usual.max(others / 2).saturating_mul(2) { own } else { 0 })
+    }
+}

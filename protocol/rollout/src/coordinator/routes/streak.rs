@@ -1,0 +1,123 @@
+//! Results of one route with one release, and the failures in a row with which they end.
+
+use std::collections::VecDeque;
+
+use crate::coordinator::errors::history::Second;
+use baton_base::id::NodeId;
+
+/// Latest seconds with requests that are kept.
+const SAMPLES_MAX: usize = 24;
+
+/// Requests from which the totals are halved, so that they follow the recent past.
+const TOTAL_MAX: u32 = 400;
+
+/// Seconds for which a single failure may be the beginning of an outage.
+const EXCUSES_FOR: u64 = 10;
+
+/// Numbers of requests.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::coordinator) struct Tally {
+    pub(in crate::coordinator) served: u32,
+    pub(in crate::coordinator) failed: u32,
+}
+
+/// Requests of one second. Failures come in clusters, so these are one piece of evidence.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::coordinator) struct Sample {
+    pub(in crate::coordinator) at: Second,
+    pub(in crate::coordinator) tally: Tally,
+    /// Server of the last one.
+    pub(in crate::coordinator) node: NodeId,
+    /// Whether all failures were hangs.
+    pub(in crate::coordinator) has_hung: bool,
+}
+
+/// Results of a route with one release.
+#[derive(Clone, Debug, Default)]
+pub(in crate::coordinator) struct Record {
+    pub(in crate::coordinator) total: Tally,
+    /// Total at the last success.
+    pub(super) while_working: Tally,
+    samples: VecDeque<Sample>,
+}
+
+impl Tally {
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self {
+            served: self.served.saturating_add(other.served),
+            failed: self.failed.saturating_add(other.failed),
+        }
+    }
+
+    pub(super) fn share(self) -> f64 {
+        f64::from(self.failed) / (f64::from(self.failed) + f64::from(self.served)).max(1.0)
+    }
+
+    /// Returns the chance that the next `length` requests all fail, if each does so with a chance of at least `floor`. Each failure
+    /// makes the next one more likely, as the true share is unknown (the beta-binomial distribution with Jeffreys' prior).
+    pub(in crate::coordinator) fn chance_of_streak(self, length: usize, floor: f64) -> f64 {
+        let next = |more: usize| {
+            let failed = f64::from(self.failed) + more as f64;
+            ((failed + 0.5) / (failed + f64::from(self.served) + 1.0)).max(floor)
+        };
+        (0..length).map(next).product()
+    }
+}
+
+impl Record {
+    pub(in crate::coordinator) fn add(&mut self, sample: Sample) {
+        self.total = self.total.plus(sample.tally);
+        if self.total.served > TOTAL_MAX {
+            self.total = Tally { served: self.total.served / 2, failed: self.total.failed / 2 };
+        }
+        if sample.tally.served > 0 {
+            self.while_working = self.total;
+        }
+        match self.samples.back_mut().filter(|last| last.at == sample.at) {
+            Some(last) => {
+                *last = Sample {
+                    tally: last.tally.plus(sample.tally),
+                    has_hung: last.has_hung && sample.has_hung,
+                    ..sample
+                }
+            }
+            None => self.samples.push_back(sample),
+        }
+        self.samples.drain(..self.samples.len().saturating_sub(SAMPLES_MAX));
+    }
+
+    pub(super) fn last_used(&self) -> Second {
+        self.samples.back().map_or(0, |last| last.at)
+    }
+
+    /// Whether nothing was served in the last second with requests.
+    pub(in crate::coordinator) fn is_failing(&self) -> bool {
+        self.samples.back().is_some_and(|last| last.tally.served == 0)
+    }
+
+    /// Whether this release shares failures that another one has had since the second `first`.
+    pub(in crate::coordinator) fn fails_alike(&self, first: Second) -> bool {
+        self.streak(0).nth(1).is_some()
+            || self.streak(first.saturating_sub(EXCUSES_FOR)).next().is_some()
+    }
+
+    /// Returns the seconds from `from` on, the latest first.
+    pub(in crate::coordinator) fn since(&self, from: Second) -> impl Iterator<Item = &Sample> {
+        self.samples.iter().rev().take_while(move |sample| sample.at >= from)
+    }
+
+    /// Returns those of them that come after the last success.
+    pub(in crate::coordinator) fn streak(&self, from: Second) -> impl Iterator<Item = &Sample> {
+        self.since(from).take_while(|sample| sample.tally.served == 0)
+    }
+
+    /// Returns the requests from the second `from` on.
+    pub(in crate::coordinator) fn tally_since(&self, from: Second) -> Tally {
+        self.since(from).map(|sample| sample.tally).fold(Tally::default(), Tally::plus)
+    }
+
+    /// Returns the seconds without a failure that lie between two others. Only these rule out an outage of that length.
+    pub(in crate::coordinator) fn successes_between(&self, first: Second, last: Second) -> usize {
+        self.since(first + 1).filter(|sample| sample.at < last && sample.tally.failed == 0).count()
+    }
+}

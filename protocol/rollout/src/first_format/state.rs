@@ -1,0 +1,303 @@
+//! Replicated state of the first format.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::Deserialize;
+
+use super::FirstSignedHeader;
+use crate::fleet::Fleet;
+use crate::fleet::audit::{Audit, AuditEntry};
+use crate::fleet::group::{Group, GroupMember, Ports, Standing};
+use crate::fleet::inheritance::Inheritance;
+use crate::fleet::job::Timetable;
+use crate::fleet::permit::{Permit, PermitKind, PermitPhase, Purpose, RolloutStep};
+use crate::fleet::policy::{Cap, OnFailure, Policy};
+use crate::fleet::release::Release;
+use crate::fleet::rollout::{Rollout, RolloutPhase};
+use crate::fleet::roster::Member;
+use crate::fleet::settings::Settings;
+use crate::slot::Slot;
+use baton_base::codec::{self, DecodeError};
+use baton_base::id::{
+    Generation, GroupName, Incarnation, KeyId, LogIndex, MeshId, MeshName, NodeId, NodeName,
+    PermitId, ReleaseId, RolloutId, Sequence, ServiceName, VoterId, ZoneName,
+};
+use baton_base::time::UnixTime;
+use baton_mesh::consensus::VoterSet;
+use baton_mesh::membership::Address;
+use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::credential::{Scope, Signer};
+use baton_mesh::trust::token::{KnownVoters, TOKEN_VOTERS_MAX};
+use baton_release::first_format::FirstHeader;
+
+/// Replicated state of the first format.
+#[derive(Deserialize)]
+pub struct State {
+    /// Last entry of the log that the state includes.
+    pub applied: LogIndex,
+    _mesh: Option<(MeshId, MeshName)>,
+    _publishers: BTreeMap<KeyId, Scope<ServiceName>>,
+    _token_uses: BTreeMap<KeyId, u32>,
+    members: BTreeMap<NodeId, FirstMember>,
+    removed: BTreeMap<NodeId, FirstMember>,
+    voters: VoterSet,
+    groups: BTreeMap<GroupName, FirstGroup>,
+    releases: BTreeMap<ReleaseId, (FirstSignedHeader, FirstHeader, LogIndex)>,
+    permits: BTreeMap<PermitId, FirstPermit>,
+    _closed_unproven: LogIndex,
+    audit: ([u8; 32], Vec<FirstAuditEntry>),
+}
+
+impl State {
+    /// Reads the state.
+    ///
+    /// # Errors
+    /// The bytes are no state of the first format.
+    pub fn decode(frame: &[u8]) -> Result<Self, DecodeError> {
+        codec::decode_large(frame)
+    }
+
+    /// Returns the nodes from which another member takes the new log: the founder, whose grant has expired from the start, and the
+    /// voters.
+    pub fn believed(&self) -> KnownVoters {
+        let has_founded =
+            |it: &&FirstMember| it.5.grant().is_ok_and(|grant| grant.expires == UnixTime(0));
+        let founder = self.members.values().filter(has_founded).map(|it| it.5.node);
+        let nodes = founder.chain(self.voters.voters.values().copied()).take(TOKEN_VOTERS_MAX);
+        KnownVoters { as_of: LogIndex(1), nodes: nodes.collect() }
+    }
+
+    /// Returns the state with which the founder begins the new log. It signs the releases anew.
+    pub fn for_founder(self, signer: &Signer) -> Fleet {
+        let mut fleet = Fleet::from(self.convert());
+        let all = fleet.releases().keys().copied().collect();
+        fleet.sign_anew(signer, &all);
+        fleet
+    }
+
+    /// Returns the state with which another member runs its services, until the founder's replaces it.
+    pub fn for_member(self) -> Fleet {
+        Inheritance { applied: LogIndex(0), ..self.convert() }.into()
+    }
+
+    fn convert(self) -> Inheritance {
+        let release =
+            |(id, (signed, header, registered_at)): (_, (FirstSignedHeader, FirstHeader, _))| {
+                let (signed, header, publisher) = (signed.into(), header.into(), KeyId([0; 32]));
+                (id, Release { signed, header, publisher, registered_at, is_inherited: false })
+            };
+        let releases: BTreeMap<_, _> = self.releases.into_iter().map(release).collect();
+        let members = |all: BTreeMap<_, FirstMember>| {
+            all.into_iter().map(|(id, it)| (id, it.into())).collect()
+        };
+        Inheritance {
+            applied: self.applied,
+            members: members(self.members),
+            removed: members(self.removed),
+            groups: self
+                .groups
+                .into_iter()
+                .map(|(name, it)| (name, it.convert(&releases)))
+                .collect(),
+            releases,
+            permits: self.permits.into_iter().map(|(id, it)| (id, it.into())).collect(),
+            audit: Audit::continuing(self.audit.0, self.audit.1.into_iter().map(Into::into)),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct FirstMember(
+    NodeName,
+    MemberRole,
+    Option<ZoneName>,
+    Vec<Address>,
+    Incarnation,
+    Certificate,
+    Option<VoterId>,
+);
+
+impl From<FirstMember> for Member {
+    fn from(
+        FirstMember(name, role, zone, addresses, _incarnation, certificate, _voter): FirstMember,
+    ) -> Self {
+        // Each daemon begins with an empty disk, and the founder is the only voter.
+        let (incarnation, voter, last_maintenance) = Default::default();
+        Self {
+            name,
+            role,
+            zone,
+            addresses,
+            incarnation,
+            certificate,
+            rights: ServerRights::all(),
+            voter,
+            last_maintenance,
+            admitted_to: Default::default(),
+            has_left: false,
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct FirstGroup {
+    policy: (Cap, Duration, bool, Vec<u8>, Duration, OnFailure),
+    generation: Generation,
+    members: BTreeMap<NodeId, FirstGroupMember>,
+    service: Option<ServiceName>,
+    stable: Option<ReleaseId>,
+    completed: Vec<ReleaseId>,
+    sequence: Option<Sequence>,
+    rollouts: Vec<FirstRollout>,
+    watchers: BTreeSet<NodeId>,
+}
+
+impl FirstGroup {
+    fn convert(self, releases: &BTreeMap<ReleaseId, Release>) -> Group {
+        let Self {
+            policy,
+            generation,
+            members,
+            service,
+            stable,
+            mut completed,
+            sequence,
+            rollouts,
+            watchers,
+        } = self;
+        let (max_unavailable, min_healthy, allow_unproven, stages, soak, on_failure) = policy;
+        let policy = Policy {
+            max_unavailable,
+            min_healthy,
+            allow_unproven,
+            stages,
+            soak,
+            on_failure,
+            ..Policy::default()
+        };
+        let members = Arc::new(members.into_iter().map(|(node, it)| (node, it.into())).collect());
+        let rollouts: Vec<Rollout> = rollouts.into_iter().map(Into::into).collect();
+        // They were in the order of their ids.
+        completed.sort_by_key(|id| {
+            let done =
+                rollouts.iter().rposition(|it| it.release == *id && it.phase == RolloutPhase::Done);
+            (done, releases.get(id).map(|it| it.header.sequence))
+        });
+        Group {
+            policy,
+            generation,
+            members,
+            service,
+            stable,
+            completed,
+            sequence,
+            rollouts,
+            followed: None,
+            timetable: Timetable::default(),
+            watchers,
+            health: Default::default(),
+            switches_files: false,
+            protects_databases: false,
+            balancers: Default::default(),
+            settings: Settings::default(),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct FirstGroupMember(Standing, Option<ReleaseId>, Option<u16>, Option<u16>);
+
+impl From<FirstGroupMember> for GroupMember {
+    fn from(FirstGroupMember(standing, running, service, agent_check): FirstGroupMember) -> Self {
+        let ports = Ports { service, agent_check, side_by_side: None };
+        Self { standing, running, prepared: false, green_slot: Slot::First, ports, outdated: None }
+    }
+}
+
+#[derive(Deserialize)]
+struct FirstRollout {
+    what: (RolloutId, GroupName, ReleaseId, Option<ReleaseId>),
+    progress: (RolloutPhase, usize, bool, BTreeMap<NodeId, String>, u32),
+    order: (String, (NodeId, u64), UnixTime, Option<UnixTime>),
+}
+
+impl From<FirstRollout> for Rollout {
+    fn from(first: FirstRollout) -> Self {
+        let (id, group, release, previous) = first.what;
+        let (phase, stage, promoted, failed, resumed) = first.progress;
+        let (person, origin, created_at, ended_at) = first.order;
+        let (switch, restart, urgent, tasks) = Default::default();
+        Self {
+            id,
+            group,
+            release,
+            previous,
+            phase,
+            stage,
+            switch,
+            promoted,
+            failed,
+            resumed,
+            person,
+            origin,
+            created_at,
+            ended_at,
+            restart,
+            urgent,
+            tasks,
+            skips_guard: false,
+            only: None,
+            owner: None,
+            approved: false,
+            last_hold: None,
+            controls: 0,
+            catches_up: false,
+            settings: None,
+            resumed_at: Default::default(),
+            findings: Default::default(),
+            limits: Default::default(),
+            replaced_by: None,
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct FirstPermit(
+    PermitId,
+    NodeId,
+    GroupName,
+    BTreeSet<GroupName>,
+    RolloutId,
+    ReleaseId,
+    PermitKind,
+    PermitPhase,
+    Option<String>,
+);
+
+impl From<FirstPermit> for Permit {
+    fn from(
+        FirstPermit(id, node, group, also_in, rollout, release, kind, phase, failure): FirstPermit,
+    ) -> Self {
+        let step = RolloutStep { rollout, group, release, kind, prepares: false, failure };
+        Self { id, node, also_in, purpose: Purpose::Rollout(step), phase }
+    }
+}
+
+#[derive(Deserialize)]
+struct FirstAuditEntry(
+    LogIndex,
+    UnixTime,
+    NodeId,
+    Option<String>,
+    String,
+    Option<String>,
+    [u8; 32],
+);
+
+impl From<FirstAuditEntry> for AuditEntry {
+    fn from(FirstAuditEntry(index, at, by, person, what, refused, hash): FirstAuditEntry) -> Self {
+        Self { index, at, by, person, key: None, what, refused, hash }
+    }
+}

@@ -1,0 +1,232 @@
+//! Values of a group's document, in the ways in which people write them.
+
+use core::fmt;
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::de::{Error as _, IntoDeserializer as _};
+use serde::{Deserialize, Deserializer, Serialize};
+use toml::Value;
+
+use crate::behind::Network;
+use crate::domain::Domain;
+use crate::fleet::freeze::FreezeWindow;
+use crate::fleet::policy::{Cap, OnFailure, Strategy};
+use crate::fleet::settings::definition::GroupKind;
+use crate::fleet::zones::Zones;
+use baton_base::id::{GateName, NodeName};
+use baton_spec::duration;
+
+/// Value that a file and an option spell alike.
+pub trait Spelled: Sized {
+    /// Reads a text without spaces around it.
+    ///
+    /// # Errors
+    /// The text is no such value, for the returned reason.
+    fn read(text: &str) -> Result<Self, String>;
+
+    /// Like [`Self::read`], where the word `none` stands for no value.
+    ///
+    /// # Errors
+    /// The text is neither.
+    fn read_or_none(text: &str) -> Result<Option<Self>, String> {
+        let text = text.trim_matches([' ', '\t']);
+        (!text.eq_ignore_ascii_case("none")).then(|| Self::read(text)).transpose()
+    }
+}
+
+macro_rules! spelled {
+    ($($kind:ty),+ => |$text:ident| $read:expr) => {$(
+        impl Spelled for $kind {
+            fn read($text: &str) -> Result<Self, String> {
+                $read.map_err(|error| error.to_string())
+            }
+        }
+    )+};
+}
+
+spelled!(NodeName, Network, Cap, FreezeWindow => |text| text.parse::<Self>());
+spelled!(GroupKind, Strategy, OnFailure, Zones => |text| choice::<Self>(text));
+spelled!(GateName => |text| if text.eq_ignore_ascii_case("approval") { "approval" } else { text }.parse::<Self>());
+spelled!(Time => |text| duration::parse(text).map(Self));
+spelled!(u16 => |text| text.parse::<Self>().ok().filter(|port| *port > 0).ok_or("a port is a number from 1 to 65535"));
+spelled!(u8 => |text| text.trim_end_matches(['%', ' ']).parse::<Self>().or(Err("write whole percentages, such as [5, 25, 100]")));
+
+fn choice<T: for<'de> Deserialize<'de>>(text: &str) -> Result<T, serde::de::value::Error> {
+    T::deserialize(text.to_ascii_lowercase().replace('_', "-").into_deserializer())
+}
+
+impl Spelled for String {
+    fn read(text: &str) -> Result<Self, String> {
+        Ok(text.to_owned())
+    }
+}
+
+impl Spelled for bool {
+    fn read(text: &str) -> Result<Self, String> {
+        match text.to_ascii_lowercase().as_str() {
+            "true" | "on" | "yes" => Ok(true),
+            "false" | "off" | "no" => Ok(false),
+            _ => Err("write true or false".to_owned()),
+        }
+    }
+}
+
+impl Spelled for Domain {
+    /// Reads a domain also as a browser shows it: `https://Bücher.example/`.
+    fn read(text: &str) -> Result<Self, String> {
+        let small = text.to_lowercase();
+        let name = ["https://", "http://"]
+            .iter()
+            .find_map(|scheme| small.strip_prefix(scheme))
+            .unwrap_or(&small);
+        let name = name.strip_suffix('/').unwrap_or(name);
+        let name = name.strip_suffix('.').unwrap_or(name);
+        let in_ascii =
+            url::Host::parse(name).ok().filter(|_| !name.is_ascii()).map(|host| host.to_string());
+        in_ascii.as_deref().unwrap_or(name).parse()
+    }
+}
+
+/// Length of time, such as `90s` or `1h30m`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(try_from = "String", into = "String")]
+pub struct Time(pub Duration);
+
+/// Number of bytes, such as `500MB`. As in nginx and PHP, each unit is 1024 times the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(try_from = "String", into = "String")]
+pub struct Size {
+    /// Size in units of 1024 bytes.
+    pub kibibytes: u32,
+}
+
+impl Spelled for Size {
+    fn read(text: &str) -> Result<Self, String> {
+        let small = text.to_ascii_lowercase();
+        let read = |(unit, factor): (&str, u64)| {
+            let number = ["ib", "b", ""]
+                .iter()
+                .find_map(|end| small.strip_suffix(end)?.strip_suffix(unit))?
+                .trim_end();
+            let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+            // `1.500MB` may have a separator of thousands.
+            let scale = [1, 10, 100].get(fraction.len())?;
+            let digits = u64::from(format!("{whole}{fraction}").parse::<u32>().ok()?);
+            u32::try_from((digits * factor).div_ceil(*scale)).ok().filter(|size| *size > 0)
+        };
+        let size = [("k", 1), ("m", 1 << 10), ("g", 1 << 20)].into_iter().find_map(read);
+        size.map(|kibibytes| Self { kibibytes }).ok_or_else(|| {
+            "write a size from 1KB to 4095GB with its unit, such as 500MB".to_owned()
+        })
+    }
+}
+
+/// Writes a number in the first of these units that divides it.
+fn in_unit(f: &mut fmt::Formatter<'_>, number: u128, units: &[(u128, &str)]) -> fmt::Result {
+    let mut fitting = units.iter().filter(|(factor, _)| number.is_multiple_of(*factor)).take(1);
+    fitting.try_for_each(|(factor, unit)| write!(f, "{}{unit}", number / factor))
+}
+
+impl fmt::Display for Time {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.as_millis() {
+            0 => f.write_str("0s"),
+            millis => {
+                in_unit(f, millis, &[(3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")])
+            }
+        }
+    }
+}
+
+impl fmt::Display for Size {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        in_unit(f, self.kibibytes.into(), &[(1 << 20, "GB"), (1 << 10, "MB"), (1, "KB")])
+    }
+}
+
+macro_rules! stored_as_text {
+    ($($kind:ty),+) => {$(
+        impl TryFrom<String> for $kind {
+            type Error = String;
+
+            fn try_from(text: String) -> Result<Self, String> {
+                Self::read(&text)
+            }
+        }
+
+        impl From<$kind> for String {
+            fn from(value: $kind) -> Self {
+                value.to_string()
+            }
+        }
+    )+};
+}
+
+stored_as_text!(Time, Size);
+
+fn text_of(value: Value) -> Result<String, String> {
+    match value {
+        Value::String(text) => Ok(text.trim().to_owned()),
+        Value::Array(_) | Value::Table(_) => Err("write a single value".to_owned()),
+        other => Ok(other.to_string()),
+    }
+}
+
+/// Reads a value, with or without quotes.
+pub(super) fn one<'de, D: Deserializer<'de>, T: Spelled + Deserialize<'de>>(
+    input: D,
+) -> Result<T, D::Error> {
+    if !input.is_human_readable() {
+        return T::deserialize(input);
+    }
+    text_of(Value::deserialize(input)?).and_then(|text| T::read(&text)).map_err(D::Error::custom)
+}
+
+/// Reads a value that may be missing, empty or `none`.
+pub(super) fn optional<'de, D: Deserializer<'de>, T: Spelled + Deserialize<'de>>(
+    input: D,
+) -> Result<Option<T>, D::Error> {
+    if !input.is_human_readable() {
+        return Option::deserialize(input);
+    }
+    let text = Option::deserialize(input)?.map(text_of).transpose().map_err(D::Error::custom)?;
+    text.filter(|text| !text.is_empty())
+        .map_or(Ok(None), |text| T::read_or_none(&text))
+        .map_err(D::Error::custom)
+}
+
+/// Reads a list, or one text as the option takes it: with commas, or `none`.
+pub(super) fn list<'de, D, L>(input: D) -> Result<L, D::Error>
+where
+    D: Deserializer<'de>,
+    L: IntoIterator<Item: Spelled> + FromIterator<<L as IntoIterator>::Item> + Deserialize<'de>,
+{
+    if !input.is_human_readable() {
+        return L::deserialize(input);
+    }
+    let items: Result<L, String> =
+        match Option::deserialize(input)?.unwrap_or(Value::Array(Vec::new())) {
+            Value::Array(items) => {
+                items.into_iter().map(|item| L::Item::read(&text_of(item)?)).collect()
+            }
+            single => text_of(single).and_then(|text| {
+                text.split_terminator(',')
+                    .filter_map(|item| L::Item::read_or_none(item).transpose())
+                    .collect()
+            }),
+        };
+    items.map_err(D::Error::custom)
+}
+
+/// Returns a path of `persist` without what a shell's completion adds.
+pub fn kept_path(text: &str) -> String {
+    text.trim().trim_start_matches("./").trim_end_matches('/').to_owned()
+}
+
+pub(super) fn kept_paths<'de, D: Deserializer<'de>>(
+    input: D,
+) -> Result<BTreeSet<String>, D::Error> {
+    list(input).map(|paths: Vec<String>| paths.iter().map(|path| kept_path(path)).collect())
+}

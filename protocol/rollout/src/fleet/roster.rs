@@ -1,0 +1,328 @@
+//! Members and voters.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::fleet::Fleet;
+use crate::fleet::command::Candidate;
+use crate::fleet::event::{Event, Refusal};
+use baton_base::codec::Field;
+use baton_base::id::{
+    GroupName, Incarnation, LogIndex, MeshId, MeshName, NodeId, NodeName, ReleaseId, VoterId,
+    ZoneName,
+};
+use baton_base::level::Level;
+use baton_base::limits::NODES_MAX;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::UnixTime;
+use baton_mesh::consensus::VoterSet;
+use baton_mesh::membership::Address;
+use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::chain;
+use baton_mesh::trust::credential::Scope;
+
+/// Maximum number of addresses of one member.
+pub const ADDRESSES_MAX: usize = 4;
+
+/// Member of the mesh.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// Name of the node, for people.
+    pub name: NodeName,
+    /// Role, which says whether the node runs services.
+    pub role: MemberRole,
+    /// Failure domain.
+    pub zone: Option<ZoneName>,
+    /// Addresses for other nodes.
+    pub addresses: Vec<Address>,
+    /// Last confirmed incarnation.
+    pub incarnation: Incarnation,
+    /// Proof of membership.
+    pub certificate: Certificate,
+    /// Groups in which the node may take part.
+    pub rights: ServerRights,
+    /// Id of the voter that the member is or will become.
+    pub voter: Option<VoterId>,
+    /// Number of the last request for maintenance that this member sent.
+    pub last_maintenance: u64,
+    /// Groups for which an operator has named the member.
+    #[serde(with = "Field::<4>")]
+    pub admitted_to: BTreeSet<GroupName>,
+    /// Whether the member has left, and waits for its removal.
+    #[serde(with = "Field::<4>")]
+    pub has_left: bool,
+}
+
+impl Member {
+    /// Returns whether an operator or a token has named this very group for the member. A right to all groups is not enough:
+    /// root on a staging server could then get the users of production.
+    pub fn is_admitted_to(&self, group: &GroupName) -> bool {
+        self.admitted_to.contains(group)
+            || matches!(&self.rights.groups, Scope::Only(named) if named.contains(group))
+    }
+}
+
+/// Fate of the join token of a member that is removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Token {
+    /// Whoever controls the server may have its token.
+    Withdrawn,
+    Stays,
+}
+
+impl Fleet {
+    pub(super) fn found(
+        &mut self,
+        mesh: MeshId,
+        name: &MeshName,
+        founder: &Candidate,
+        level: Level,
+    ) -> Result<Vec<Event>, Refusal> {
+        if self.mesh.is_some() {
+            return Err(Refusal::Founded);
+        }
+        let grant = chain::verify(mesh, &founder.certificate)
+            .map_err(|error| Refusal::Untrusted(error.to_string()))?;
+        check_addresses(&founder.addresses)?;
+        self.mesh = Some((mesh, name.clone()));
+        self.level = self.level.max(level);
+        self.enter(founder, grant.rights);
+        Ok(vec![Event::RosterChanged])
+    }
+
+    pub(super) fn admit(
+        &mut self,
+        candidate: &Candidate,
+        now: UnixTime,
+    ) -> Result<Vec<Event>, Refusal> {
+        let Some((mesh, _)) = self.mesh else { return Err(Refusal::NotMember) };
+        let node = candidate.certificate.node;
+        if self.members.contains_key(&node) {
+            return Ok(Vec::new()); // the node asked twice, as the first answer was lost
+        }
+        if self.removed.contains_key(&node) {
+            return Err(Refusal::NotMember);
+        }
+        let grant = chain::verify(mesh, &candidate.certificate)
+            .map_err(|error| Refusal::Untrusted(error.to_string()))?;
+        if grant.expired_at(now) {
+            return Err(Refusal::TokenExpired);
+        }
+        check_addresses(&candidate.addresses)?;
+        if self.members.len() >= NODES_MAX {
+            return Err(Refusal::Limit(format!("a mesh has at most {NODES_MAX} nodes")));
+        }
+        if self.members.values().any(|member| member.name == candidate.name) {
+            return Err(Refusal::NameTaken(candidate.name.to_string()));
+        }
+        let token = self.known_token(&grant, now)?;
+        if let Some(refusal) = token.obstacle(now) {
+            return Err(refusal);
+        }
+        token.admitted += 1;
+        self.enter(candidate, grant.rights);
+        Ok(vec![Event::RosterChanged])
+    }
+
+    fn enter(&mut self, candidate: &Candidate, rights: ServerRights) {
+        let member = Member {
+            name: candidate.name.clone(),
+            role: candidate.certificate.role,
+            zone: candidate.zone.clone(),
+            addresses: candidate.addresses.clone(),
+            incarnation: candidate.incarnation,
+            certificate: candidate.certificate.clone(),
+            rights,
+            voter: None,
+            last_maintenance: 0,
+            admitted_to: BTreeSet::new(),
+            has_left: false,
+        };
+        Arc::make_mut(&mut self.members).insert(candidate.certificate.node, member);
+    }
+
+    pub(super) fn extend_rights(
+        &mut self,
+        node: NodeId,
+        rights: &ServerRights,
+    ) -> Result<Vec<Event>, Refusal> {
+        let admits = self.level >= Level::FOURTH;
+        let member = self.member_mut(node)?;
+        if let (Scope::Only(named), true) = (&rights.groups, admits) {
+            member.admitted_to.extend(named.iter().cloned());
+        }
+        member.rights = member.rights.clone().and(rights.clone());
+        Ok(admits.then_some(Event::RosterChanged).into_iter().collect())
+    }
+
+    pub(super) fn describe(
+        &mut self,
+        node: NodeId,
+        addresses: &[Address],
+    ) -> Result<Vec<Event>, Refusal> {
+        check_addresses(addresses)?;
+        self.member_mut(node)?.addresses = addresses.to_vec();
+        Ok(vec![Event::RosterChanged])
+    }
+
+    pub(super) fn live(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> Result<Vec<Event>, Refusal> {
+        let member = self.member_mut(node)?;
+        if incarnation <= member.incarnation {
+            return Err(Refusal::Incarnation);
+        }
+        member.incarnation = incarnation;
+        Ok(vec![Event::RosterChanged])
+    }
+
+    pub(super) fn allot_voter(
+        &mut self,
+        index: LogIndex,
+        node: NodeId,
+    ) -> Result<Vec<Event>, Refusal> {
+        let present = self.votes(node);
+        if self.has_left(node) {
+            return Err(Refusal::NotMember);
+        }
+        // The cap of the voters was checked when the permit was granted, and the node did not vote then.
+        if let Some(permit) = self.permit_of(node).filter(|it| it.maintenance().is_some()) {
+            return Err(Refusal::Permit(permit.id));
+        }
+        let voter = self.reused_by_mistake().unwrap_or(VoterId(index.0));
+        let member = self.member_mut(node)?;
+        if present {
+            return Err(Refusal::Order("this node is a voter already".to_owned()));
+        }
+        // If an earlier id was allotted and never used, the new one replaces it.
+        member.voter = Some(voter);
+        Ok(vec![Event::VoterAllotted(voter, node), Event::RosterChanged])
+    }
+
+    /// Refuses a voter, which the others would cut off while they still need it.
+    pub(super) fn check_no_voter(&self, node: NodeId) -> Result<(), Refusal> {
+        if !self.votes(node) {
+            return Ok(());
+        }
+        let text = match self.voters.voters.len() {
+            0 | 1 => {
+                "this node is the only voter: let two more nodes join first, of which one may be a \
+                 witness"
+            }
+            _ => "this node is a voter still; try again",
+        };
+        Err(Refusal::Order(text.to_owned()))
+    }
+
+    pub(super) fn remove(&mut self, node: NodeId, fate: Token) -> Result<Vec<Event>, Refusal> {
+        if self.removed.contains_key(&node) {
+            return Ok(Vec::new()); // the leader may record the order before the person's own request arrives
+        }
+        self.check_no_voter(node)?;
+        let member = Arc::make_mut(&mut self.members).remove(&node);
+        let member = member.ok_or_else(|| unknown(node))?;
+        if let (Ok(grant), Token::Withdrawn) = (member.certificate.grant(), fate)
+            && let Some(token) = self.tokens.get_mut(&grant.token)
+        {
+            token.is_withdrawn = true;
+        }
+        self.removed.insert(node, member);
+        self.waiting.remove(&node);
+        if mutant::active(Mutant::RemovedForgotten) {
+            self.permits.retain(|_, permit| permit.node != node);
+        }
+        Ok([vec![Event::RosterChanged], self.leave_all_groups(node)].concat())
+    }
+
+    /// Takes `node` out of the members and the watchers of each group. Its open permits go on counting there.
+    pub(super) fn leave_all_groups(&mut self, node: NodeId) -> Vec<Event> {
+        let mut events = Vec::new();
+        let member = self.members.get(&node).or_else(|| self.removed.get(&node));
+        let called = member.map(|it| it.name.clone()).filter(|_| self.level >= Level::FIFTH);
+        for (name, group) in &mut self.groups {
+            let was_balancer = group.shared_watchers().any(|it| it == node)
+                || group.balancers.off.contains(&node)
+                || group.names_balancer(node);
+            group.balancers.part_with(node, called.clone().filter(|_| was_balancer));
+            for permit in
+                self.permits.values_mut().filter(|it| it.node == node && group.counts(node))
+            {
+                permit.also_in.insert(name.clone());
+            }
+            group.settings.forget(node);
+            group.settings.edits.dismissed.remove(&node);
+            group.settings.definition.iter_mut().for_each(|it| _ = it.balancers.remove(&node));
+            let (served, watched) =
+                (group.members_mut().remove(&node), group.watchers.remove(&node));
+            if served.is_some() || watched {
+                group.generation = group.generation.next();
+                events.push(Event::GroupChanged(name.clone()));
+            }
+        }
+        events
+    }
+
+    /// Deliberate mistake that the simulator must find: returns the lowest id that no voter has at the moment.
+    fn reused_by_mistake(&self) -> Option<VoterId> {
+        if !mutant::active(Mutant::VoterIdReused) {
+            return None;
+        }
+        (1..).map(VoterId).find(|id| self.voters.node(*id).is_none())
+    }
+
+    /// Returns the name of a present or former member, or the start of its id.
+    pub fn called(&self, node: NodeId) -> String {
+        let member = self.members.get(&node).or_else(|| self.removed.get(&node));
+        member.map_or_else(|| node.short(), |member| member.name.to_string())
+    }
+
+    /// Returns the version of a release, or the beginning of its id if the log has forgotten the release.
+    pub fn version_of(&self, release: ReleaseId) -> String {
+        let known = self.releases.get(&release);
+        known.map_or_else(|| release.short(), |it| it.header.version.to_string())
+    }
+
+    /// Returns whether `node` is a voter or is becoming one.
+    pub fn votes(&self, node: NodeId) -> bool {
+        self.voters.all().any(|(_, voter)| voter == node)
+    }
+
+    /// Takes over the voters that the consensus has agreed on. An id that has left is never reused, so its member can
+    /// get a new one.
+    pub(super) fn seat(&mut self, membership: &VoterSet) {
+        let left = |id: &VoterId| self.voters.node(*id).is_some() && membership.node(*id).is_none();
+        for member in Arc::make_mut(&mut self.members).values_mut() {
+            member.voter = member.voter.filter(|id| !left(id));
+        }
+        self.voters = membership.clone();
+    }
+
+    pub(super) fn member_mut(&mut self, node: NodeId) -> Result<&mut Member, Refusal> {
+        Arc::make_mut(&mut self.members).get_mut(&node).ok_or_else(|| unknown(node))
+    }
+
+    /// Refuses an incarnation of `node` that is not the current one in the log.
+    pub(super) fn check_incarnation(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> Result<(), Refusal> {
+        let member = self.members.get(&node).ok_or_else(|| unknown(node))?;
+        (member.incarnation == incarnation).then_some(()).ok_or(Refusal::Incarnation)
+    }
+}
+
+fn unknown(node: NodeId) -> Refusal {
+    Refusal::Unknown(format!("node {node:?}"))
+}
+
+fn check_addresses(addresses: &[Address]) -> Result<(), Refusal> {
+    if addresses.len() <= ADDRESSES_MAX {
+        return Ok(());
+    }
+    Err(Refusal::Limit(format!("a node has at most {ADDRESSES_MAX} addresses")))
+}

@@ -1,0 +1,129 @@
+//! Variables of builds, and whether an earlier build had the same values.
+//!
+//! Nothing that derives from a value is stored. One change sets one value for a name, so the same key means the same value. The values of
+//! two groups are compared in memory, by a server that can read both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::definition::Builder;
+use super::keys::Secret;
+use crate::fleet::Fleet;
+use baton_base::id::{GroupName, KeyId, NodeId};
+use baton_mesh::trust::key::SecretKey;
+use baton_release::header::Header;
+
+/// Variables that a build for a group gets: the key of the change that has set each, and the value if it can be read here.
+pub type BuildVariables = BTreeMap<String, (KeyId, Option<Secret>)>;
+
+/// Comparison of the builds of many releases with a build for one group. It decrypts the values of each group once.
+#[derive(Debug)]
+pub struct BuildComparison<'a> {
+    fleet: &'a Fleet,
+    holders: Vec<&'a SecretKey>,
+    group: GroupName,
+    own: BuildVariables,
+    others: BTreeMap<GroupName, BuildVariables>,
+}
+
+impl Fleet {
+    /// Returns the variables for a build of a group, as the `holders` can read them. The rollout of that build brings the pending
+    /// changes, so these count.
+    pub fn build_variables(&self, name: &GroupName, holders: &[&SecretKey]) -> BuildVariables {
+        let Some((vault, group)) = self.vault(name).zip(self.groups.get(name)) else {
+            return BTreeMap::new();
+        };
+        let mut all = group.settings.all();
+        all.variables.retain(|_, it| it.for_builds);
+        let mut values = vault.open(group.settings.keys(), &all, holders);
+        all.variables
+            .into_iter()
+            .map(|(name, it)| (name.clone(), (it.key, values.remove(&name))))
+            .collect()
+    }
+
+    /// Returns the variables that the next release of a group gets. Code of that release will see them, so only a `node` that runs the
+    /// group gets an answer, even if the `holders` have the recovery key.
+    pub fn service_variables(
+        &self,
+        name: &GroupName,
+        node: NodeId,
+        holders: &[&SecretKey],
+    ) -> Option<BTreeMap<String, Secret>> {
+        let group = self.groups.get(name).filter(|group| group.members.contains_key(&node))?;
+        let newest = group.settings.revision(group.settings.newest);
+        let values = self.vault(name)?.open(group.settings.keys(), &newest, holders);
+        (values.len() == newest.variables.len()).then_some(values)
+    }
+
+    /// Returns the member that an order has named for the builds of a group.
+    pub fn builder_of(&self, name: &GroupName) -> Option<NodeId> {
+        self.builder(self.groups.get(name)?.settings.definition.as_ref()?.builder?)
+    }
+
+    /// Returns the server of a place, as long as it is a member.
+    pub fn builder(&self, place: Builder<NodeId>) -> Option<NodeId> {
+        let Builder::Server(node) = place else { return None };
+        self.members.get(&node).filter(|it| !it.has_left).map(|_| node)
+    }
+
+    /// Returns the variables that the `holders` may hand to the server `asker`; `None` unless that is the builder. It gets no key,
+    /// because one key opens all values of a change, also those of the service.
+    pub fn variables_for_builder(
+        &self,
+        name: &GroupName,
+        asker: NodeId,
+        holders: &[&SecretKey],
+    ) -> Option<BuildVariables> {
+        (self.builder_of(name) == Some(asker)).then(|| self.build_variables(name, holders))
+    }
+
+    /// Begins the comparison with a build for `group`.
+    pub fn compare_builds<'a>(
+        &'a self,
+        group: &GroupName,
+        holders: Vec<&'a SecretKey>,
+    ) -> BuildComparison<'a> {
+        let own = self.build_variables(group, &holders);
+        BuildComparison { fleet: self, holders, group: group.clone(), own, others: BTreeMap::new() }
+    }
+}
+
+impl BuildComparison<'_> {
+    /// Returns the key of each variable that a build would get now.
+    pub fn keys(&self) -> BTreeMap<String, KeyId> {
+        self.own.iter().map(|(name, (key, _))| (name.clone(), *key)).collect()
+    }
+
+    /// Returns the variables that are not known to have had the present values in the build of a release.
+    pub fn other_values(&mut self, release: &Header) -> BTreeSet<String> {
+        let Some(record) = &release.build else { return self.of_any_group(release) };
+        let theirs = self
+            .others
+            .entry(record.group.clone())
+            .or_insert_with(|| self.fleet.build_variables(&record.group, &self.holders));
+        let is_same = |name: &String| {
+            let Some(((own_key, own), key)) = self.own.get(name).zip(record.variables.get(name))
+            else {
+                return false;
+            };
+            own_key == key || (own.is_some() && theirs.get(name) == Some(&(*key, own.clone())))
+        };
+        self.own
+            .keys()
+            .chain(record.variables.keys())
+            .filter(|name| !is_same(name))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the variables with which a release without a record may have been built.
+    fn of_any_group(&self, release: &Header) -> BTreeSet<String> {
+        let groups = self.fleet.groups.iter();
+        let may_have_built = groups.filter(|(name, it)| {
+            **name == self.group || it.service.as_ref() == Some(&release.service)
+        });
+        may_have_built
+            .flat_map(|(name, _)| self.fleet.build_variables(name, &[]).into_keys())
+            .collect()
+    }
+}

@@ -1,0 +1,244 @@
+//! A person's own lines for nginx and PHP, with the files beside them. The log keeps them sealed, and no daemon writes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::keys::{KeyCopies, Secret};
+use super::newcomers::Parity;
+use crate::fleet::Fleet;
+use crate::fleet::event::{Event, Refusal};
+use crate::fleet::group::Group;
+use baton_base::codec;
+use baton_base::id::{GroupName, KeyId, NodeId};
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::sealing::Sealed;
+
+/// Files of one group, and their bytes together.
+pub const LINE_FILES_MAX: usize = 64;
+/// See [`LINE_FILES_MAX`].
+pub const LINES_BYTES_MAX: usize = 96 * 1024;
+
+/// Bytes of a file's name.
+const NAME_BYTES_MAX: usize = 100;
+
+/// Stands in the place of a variable's name when the lines are sealed. No variable can have it.
+const SEALED_AS: &str = "own lines";
+
+/// Program that a file is for.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum LinePart {
+    /// nginx in front of the group: `domain/NAME`.
+    Domain,
+    /// nginx that serves the files of a site: `site/NAME`.
+    Site,
+    /// The pool of PHP-FPM: `php.conf`.
+    Php,
+}
+
+impl LinePart {
+    /// Returns the part and the last name of a path; `None` if no file may have it.
+    pub fn of(path: &str) -> Option<(Self, &str)> {
+        let (part, name) = match path.split_once('/') {
+            Some(("domain", name)) => (Self::Domain, name),
+            Some(("site", name)) => (Self::Site, name),
+            _ => return (path == "php.conf").then_some((Self::Php, path)),
+        };
+        let is_plain =
+            name.chars().all(|sign| sign.is_ascii_alphanumeric() || "._-@+".contains(sign));
+        (is_plain && name.len() <= NAME_BYTES_MAX && !matches!(name, "" | "." | ".."))
+            .then_some((part, name))
+    }
+
+    /// Returns the parts that a server or a balancer of a group gets.
+    pub fn for_role(serves: bool, is_front: bool) -> BTreeSet<Self> {
+        let all = [(Self::Domain, is_front), (Self::Site, serves), (Self::Php, serves)];
+        all.into_iter().filter_map(|(part, applies)| applies.then_some(part)).collect()
+    }
+}
+
+/// Text of each file, by its path: `domain/NAME`, `site/NAME` or `php.conf`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Lines(pub BTreeMap<String, Secret>);
+
+impl Lines {
+    /// Checks the paths and the size.
+    ///
+    /// # Errors
+    /// The reason, with the file.
+    pub fn check(&self) -> Result<(), String> {
+        if let Some(path) = self.0.keys().find(|path| LinePart::of(path).is_none()) {
+            return Err(format!(
+                "{:?} has no place. The files are domain/NAME for the balancers, site/NAME for the servers of a site, and php.conf. A NAME has letters, digits and . _ - @ +",
+                baton_base::text::shorten(path, NAME_BYTES_MAX)
+            ));
+        }
+        if let Some((path, _)) = self.0.iter().find(|(_, text)| text.0.contains('\0')) {
+            return Err(format!("{path} is no text"));
+        }
+        let bytes: usize = self.0.values().map(|text| text.0.len()).sum();
+        if self.0.len() > LINE_FILES_MAX || bytes > LINES_BYTES_MAX {
+            return Err(format!(
+                "a group has up to {LINE_FILES_MAX} such files, with {LINES_BYTES_MAX} bytes together"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the word by which a person agrees to exactly these files.
+    pub fn hash(&self) -> String {
+        blake3::hash(self.joined().as_bytes()).to_hex().chars().take(32).collect()
+    }
+
+    /// Returns the parts that have a file.
+    pub fn parts(&self) -> BTreeSet<LinePart> {
+        self.0.keys().filter_map(|path| Some(LinePart::of(path)?.0)).collect()
+    }
+
+    /// Returns the files of some parts.
+    #[must_use]
+    pub fn only(&self, parts: &BTreeSet<LinePart>) -> Self {
+        let mut files = self.0.clone();
+        files.retain(|path, _| LinePart::of(path).is_some_and(|(part, _)| parts.contains(&part)));
+        Self(files)
+    }
+
+    fn joined(&self) -> String {
+        self.0.iter().map(|(path, text)| format!("{path}\n{}\0", text.0)).collect()
+    }
+
+    fn split(joined: &str) -> Self {
+        let files = joined.split('\0').filter_map(|file| file.split_once('\n'));
+        Self(files.map(|(path, text)| (path.to_owned(), Secret(text.to_owned()))).collect())
+    }
+}
+
+/// Lines as the log has them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SealedLines {
+    /// Key of the text, which is new for each change.
+    pub key: KeyId,
+    /// Parts that have a file.
+    pub parts: BTreeSet<LinePart>,
+    /// All files.
+    pub text: Sealed,
+}
+
+/// Order that replaces the lines of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinesOrder {
+    /// Group that gets them.
+    pub group: GroupName,
+    /// New lines, with the copies of their key; `None` removes all.
+    pub lines: Option<(SealedLines, KeyCopies)>,
+    /// Person who gave the order.
+    pub person: String,
+}
+
+impl Group {
+    /// Returns the parts of the group's lines that `node` must have.
+    pub fn line_parts(&self, node: NodeId) -> BTreeSet<LinePart> {
+        let Some(lines) = &self.settings.lines else { return BTreeSet::new() };
+        let serves = self.members.contains_key(&node);
+        let is_front = (serves && self.behind().is_some())
+            || (self.names_balancer(node) && self.has_balancer_site());
+        &LinePart::for_role(serves, is_front) & &lines.parts
+    }
+}
+
+impl Fleet {
+    /// Returns the servers and the balancers of a group. Each can read all lines, so that they outlast the only balancer.
+    pub(super) fn line_readers(&self, name: &GroupName) -> BTreeSet<NodeId> {
+        let definition = self.groups.get(name).and_then(|group| group.settings.definition.as_ref());
+        let balancers = definition.into_iter().flat_map(|definition| &definition.balancers);
+        let present =
+            balancers.filter(|node| self.members.get(node).is_some_and(|member| !member.has_left));
+        present.copied().chain(self.readers(name)).collect()
+    }
+
+    /// Returns the order for new lines, sealed to a new `key`. The node `by` which it is given can read them, too.
+    ///
+    /// # Errors
+    /// There is no such group, or the lines are not valid.
+    pub fn seal_lines(
+        &self,
+        group: &GroupName,
+        lines: &Lines,
+        (key, by): (&SecretKey, NodeId),
+        person: String,
+    ) -> Result<LinesOrder, Refusal> {
+        self.group(group)?;
+        lines.check().map_err(Refusal::Order)?;
+        let sealed = || {
+            let vault = self.vault(group)?;
+            let readers =
+                self.line_readers(group).into_iter().take(super::keys::COPIES_MAX).chain([by]);
+            let servers =
+                readers.filter_map(|node| Some((node, vault.copy(key, &node.0)?))).collect();
+            let text = vault.seal(key, SEALED_AS, &Secret(lines.joined()))?;
+            let copies = KeyCopies { recovery: vault.copy(key, &vault.mesh.0)?, servers };
+            Some((SealedLines { key: KeyId(key.public()), parts: lines.parts(), text }, copies))
+        };
+        let lines =
+            (!lines.0.is_empty()).then(|| sealed().ok_or(Refusal::NotMember)).transpose()?;
+        Ok(LinesOrder { group: group.clone(), lines, person })
+    }
+
+    /// Returns the lines of a group; `None` if none of the `holders` can read them.
+    pub fn open_lines(&self, group: &GroupName, holders: &[&SecretKey]) -> Option<Lines> {
+        let (vault, settings) = (self.vault(group)?, &self.groups.get(group)?.settings);
+        let Some(sealed) = &settings.lines else { return Some(Lines::default()) };
+        let copies = settings.keys.get(&sealed.key)?;
+        let key = holders.iter().find_map(|holder| vault.unlock(sealed.key, copies, holder))?;
+        let text =
+            String::from_utf8(sealed.text.open(&key, &vault.context(Some(SEALED_AS)))?).ok()?;
+        Some(Lines::split(&text)).filter(|lines| lines.check().is_ok())
+    }
+
+    pub(super) fn set_lines(&mut self, order: &LinesOrder) -> Result<Vec<Event>, Refusal> {
+        let keyed = |(lines, copies): &(SealedLines, KeyCopies)| {
+            if codec::encode(lines).len() > LINES_BYTES_MAX + LINE_FILES_MAX * 2 * NAME_BYTES_MAX {
+                return Err(Refusal::Malformed("the lines of a group".to_owned()));
+            }
+            let mut checked = self.checked_copies(&order.group, &(lines.key, copies.clone()))?;
+            checked.servers.clone_from(&copies.servers);
+            checked.servers.retain(|node, _| self.members.contains_key(node));
+            Ok((lines.key, checked))
+        };
+        let key = order.lines.as_ref().map(keyed).transpose()?;
+        let group = self.group_mut(&order.group)?;
+        Arc::make_mut(&mut group.settings.keys).extend(key);
+        group.settings.lines = order.lines.as_ref().map(|(lines, _)| Arc::new(lines.clone()));
+        group.settings.parity.retain(|_, parity| *parity == Parity::Waived);
+        group.tidy_settings();
+        Ok(vec![Event::GroupChanged(order.group.clone())])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_path_leaves_its_directory() {
+        for path in
+            ["site/..", "site/../x", "/etc/x", "site/", "domain/a/b", "site/a\nb", "own.conf"]
+        {
+            assert_eq!(LinePart::of(path), None, "{path:?}");
+        }
+        assert_eq!(LinePart::of("domain/.htpasswd"), Some((LinePart::Domain, ".htpasswd")));
+    }
+
+    #[test]
+    fn files_come_back_whole_from_the_padded_text() {
+        let files = [("php.conf", "a\n\nb"), ("site/empty", "")];
+        let lines =
+            Lines(files.map(|(path, text)| (path.to_owned(), Secret(text.to_owned()))).into());
+        assert_eq!(Lines::split(&(lines.joined() + "\0\0\0")), lines);
+    }
+}

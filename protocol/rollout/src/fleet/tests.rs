@@ -1,0 +1,341 @@
+//! A replicated state for tests, to which they apply one command after the other.
+
+mod forms;
+mod ownership;
+mod refusals;
+mod second_tries;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::command::{
+    Candidate, CloseProof, Command, Decision, Direction, NewRollout, Order, Verdict,
+};
+use super::event::{Event, Refusal};
+use super::group::Ports;
+use super::maintenance::WorkState;
+use super::permit::{PermitKind, PermitPhase};
+use super::policy::PolicyChange;
+use super::rollout::RolloutPhase;
+use super::signed_command::{Author, LogCommand, SignedCommand};
+use super::{Applied, Fleet};
+use baton_base::codec;
+use baton_base::id::{
+    ChunkHash, GroupName, Incarnation, KeyId, LogIndex, MeshId, NodeId, Nonce, PermitId, ReleaseId,
+    RolloutId, Sequence, VoterId,
+};
+use baton_base::level::Level;
+use baton_base::time::UnixTime;
+use baton_mesh::chunk::ChunkRef;
+use baton_mesh::consensus::{CommittedEntry, VoterSet};
+use baton_mesh::trust;
+use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::credential::{Rights, Scope, SignedCredential, Signer};
+use baton_mesh::trust::key::SecretKey;
+use baton_mesh::trust::takeover::{SignedTakeover, Takeover};
+use baton_mesh::trust::token::{Contacts, JoinToken, Terms};
+use baton_release::header::Header;
+use baton_release::header::SignHeader as _;
+use baton_spec::task::TaskTitle;
+
+/// Replicated state to which tests apply one command after the other.
+pub(crate) struct Mesh {
+    pub(crate) fleet: Fleet,
+    pub(crate) group: GroupName,
+    pub(crate) rollout: RolloutId,
+    pub(crate) new: ReleaseId,
+    /// Time of the leader's wall clock.
+    pub(crate) now: UnixTime,
+    /// Name and encoded form of every applied command.
+    said: Vec<(String, Vec<u8>)>,
+}
+
+pub(crate) fn key(number: u8) -> SecretKey {
+    SecretKey::from_seed([number; 32])
+}
+
+/// Returns an operator for all groups, who signs no releases.
+fn operator(root: &SecretKey) -> Signer {
+    let name = "bob".parse().unwrap();
+    Signer::appoint(root, key(202), name, Rights::orders(Scope::All), None)
+}
+
+pub(crate) fn node(number: u8) -> NodeId {
+    NodeId(key(number).public())
+}
+
+fn candidate(certificate: Certificate, number: u8) -> Candidate {
+    Candidate {
+        certificate,
+        name: format!("n{number}").parse().unwrap(),
+        zone: None,
+        addresses: Vec::new(),
+        incarnation: Incarnation(1),
+    }
+}
+
+/// Returns a join token that expires at 100.
+/// Returns the root key of a mesh and a signer with all rights, for the tests of other modules.
+pub(crate) fn test_signer() -> (SecretKey, Signer) {
+    let [root, key] = [200, 201].map(|byte| SecretKey::from_seed([byte; 32]));
+    let name = "ann".parse().unwrap();
+    let signer = Signer::appoint(&root, key, name, Rights::all(), None);
+    (root, signer)
+}
+
+pub(crate) fn new_token(number: u8, uses: u32, rights: ServerRights) -> JoinToken {
+    let (root, name) = (key(200), "test".parse().unwrap());
+    let terms = Terms { expires: UnixTime(100), uses, role: MemberRole::Member, rights };
+    JoinToken::issue(&root, name, [number; 32], terms, Contacts::default())
+}
+
+impl Mesh {
+    /// Creates a mesh of `count` nodes, all in service on version 1, with a rollout of version 2 under way.
+    pub(crate) fn new(count: u8, cap: &str) -> Self {
+        let (root, publisher) = test_signer();
+        let group: GroupName = "web".parse().unwrap();
+        let mut mesh = Self {
+            fleet: Fleet::default(),
+            group: group.clone(),
+            rollout: RolloutId::default(),
+            new: ReleaseId([0; 32]),
+            now: UnixTime(50),
+            said: Vec::new(),
+        };
+        let founder = trust::founder(&root, [9; 32], node(1));
+        let found = Command::Found {
+            mesh: MeshId(root.public()),
+            name: "test".parse().unwrap(),
+            founder: candidate(founder, 1),
+            level: Level::LOWEST,
+        };
+        mesh.ok(1, found);
+        let voters = [(VoterId(1), node(1))].into();
+        let voters = CommittedEntry::Voters(VoterSet { voters, ..VoterSet::default() });
+        mesh.fleet.apply(mesh.fleet.applied().next(), &voters);
+        (2..=count).for_each(|number| mesh.admit(number));
+        let [old, new] = [1, 2].map(|sequence| mesh.register(&publisher, sequence));
+        for number in 1..=count {
+            mesh.ok(
+                number,
+                Command::JoinGroup {
+                    group: group.clone(),
+                    ports: Ports::default(),
+                    incarnation: Incarnation(1),
+                },
+            );
+            let (group, incarnation) = (group.clone(), Incarnation(1));
+            mesh.ok(number, Command::Enroll { group, release: old, rollout: None, incarnation });
+        }
+        let max_unavailable = Some(cap.parse().unwrap());
+        let change = PolicyChange { max_unavailable, ..PolicyChange::default() };
+        let person = String::new();
+        mesh.ok(1, Command::SetGroup { group: group.clone(), change, person });
+        mesh.roll_out(old);
+        let done = Decision { verdict: Some(Verdict::Done), ..mesh.decision() };
+        mesh.ok(1, Command::Decide(done));
+        mesh.roll_out(new);
+        mesh.new = new;
+        mesh
+    }
+
+    pub(crate) fn leave(&mut self, number: u8) {
+        self.fleet.leave_group(&self.group.clone(), node(number)).unwrap();
+    }
+
+    /// Makes a server a new member of its group.
+    pub(crate) fn rejoin(&mut self, number: u8) {
+        self.leave(number);
+        self.fleet.join_group(&self.group.clone(), node(number), Ports::default()).unwrap();
+    }
+
+    pub(crate) fn admit(&mut self, number: u8) {
+        self.join(number, &new_token(8, 99, ServerRights::all())).unwrap();
+    }
+
+    /// Lets a node join with a token.
+    pub(crate) fn join(&mut self, number: u8, token: &JoinToken) -> Result<(), Refusal> {
+        let certificate = token.certify(node(number), MemberRole::Member).unwrap();
+        self.say(1, Command::Admit(candidate(certificate, number))).outcome.map(drop)
+    }
+
+    fn register(&mut self, publisher: &Signer, sequence: u64) -> ReleaseId {
+        self.register_with_tasks(publisher, sequence, Vec::new())
+    }
+
+    /// Registers a release that has tasks.
+    pub(crate) fn register_with_tasks(
+        &mut self,
+        publisher: &Signer,
+        sequence: u64,
+        tasks: Vec<TaskTitle>,
+    ) -> ReleaseId {
+        self.register_as(publisher, sequence, |header| header.tasks = tasks)
+    }
+
+    /// Registers a release with these changes to the usual header.
+    pub(crate) fn register_changed(
+        &mut self,
+        sequence: u64,
+        change: impl FnOnce(&mut Header),
+    ) -> ReleaseId {
+        self.register_as(&test_signer().1, sequence, change)
+    }
+
+    pub(crate) fn raise_level(&mut self) {
+        self.ok(1, Command::RaiseLevel(super::level::Rise { level: Level::FOURTH, person: None }));
+    }
+
+    fn register_as(
+        &mut self,
+        publisher: &Signer,
+        sequence: u64,
+        change: impl FnOnce(&mut Header),
+    ) -> ReleaseId {
+        let mut header = Header {
+            service: "web".parse().unwrap(),
+            version: format!("v{sequence}").parse().unwrap(),
+            sequence: Sequence(sequence),
+            expires: None,
+            manifest: vec![ChunkRef { hash: ChunkHash([7; 32]), len: 10 }],
+            size_bytes: 0,
+            files: 0,
+            ready_path: None,
+            is_grpc: false,
+            has_once: false,
+            closed: Vec::new(),
+            intended: Default::default(),
+            build: None,
+            jobs: Vec::new(),
+            has_assets: false,
+            tasks: Vec::new(),
+            origin: None,
+        };
+        change(&mut header);
+        let signed = publisher.sign(&header);
+        let id = signed.id();
+        self.ok(1, Command::Register { header: signed });
+        id
+    }
+
+    pub(crate) fn roll_out(&mut self, release: ReleaseId) {
+        let group = self.group.clone();
+        let expected = self.fleet.groups()[&group].generation;
+        let person = String::new();
+        let new = NewRollout {
+            group,
+            release,
+            expected,
+            direction: Direction::Forward,
+            person,
+            skips_guard: false,
+            allow_downtime: false,
+        };
+        let applied = self.say(1, Command::CreateRollout(new));
+        assert!(applied.outcome.is_ok(), "{applied:?}");
+        self.rollout = RolloutId(applied.index);
+    }
+
+    /// Returns a person's request to go back to `release`.
+    pub(crate) fn rollback(&self, release: ReleaseId) -> NewRollout {
+        let (group, person) = (self.group.clone(), String::new());
+        let expected = self.fleet.groups()[&group].generation;
+        NewRollout {
+            group,
+            release,
+            expected,
+            direction: Direction::Back,
+            person,
+            skips_guard: false,
+            allow_downtime: false,
+        }
+    }
+
+    pub(crate) fn say(&mut self, number: u8, command: Command) -> Applied {
+        self.ask(number, 0, command)
+    }
+
+    /// Applies the command of a node's numbered request.
+    pub(crate) fn ask(&mut self, number: u8, request: u64, command: Command) -> Applied {
+        let words = format!("{command:?}");
+        let name = words.split(|it: char| !it.is_alphanumeric()).next().unwrap_or_default();
+        self.said.push((name.to_owned(), codec::encode(&command)));
+        let (root, _) = test_signer();
+        let (mesh, key, operator) = (MeshId(root.public()), key(number), operator(&root));
+        let author = Author { mesh, key: &key, operator: Some(&operator) };
+        self.put(SignedCommand::sign(author, request, self.fleet.applied(), command))
+    }
+
+    /// Applies a command that somebody has signed.
+    pub(crate) fn put(&mut self, signed: SignedCommand) -> Applied {
+        let command = LogCommand { signed, at: self.now, refusal: None };
+        let entry = CommittedEntry::Command(codec::encode(&command));
+        self.fleet.apply(self.fleet.applied().next(), &entry)
+    }
+
+    pub(crate) fn ok(&mut self, number: u8, command: Command) -> Vec<Event> {
+        let applied = self.say(number, command);
+        applied.outcome.unwrap_or_else(|refusal| panic!("{refusal}"))
+    }
+
+    /// Reports that node `number` runs the new release. Others may follow now, as many as the cap allows.
+    fn prove_release(&mut self, number: u8) {
+        let found_on_target = [node(number)].into();
+        self.ok(1, Command::Decide(Decision { found_on_target, ..self.decision() }));
+    }
+
+    pub(crate) fn decision(&self) -> Decision {
+        Decision {
+            rollout: self.rollout,
+            expected: self.fleet.groups()[&self.group].generation,
+            verdict: None,
+            judged_at: self.fleet.applied(),
+            unavailable: BTreeMap::new(),
+            found_on_target: BTreeSet::new(),
+            grants: BTreeMap::new(),
+            task: None,
+            findings: Default::default(),
+        }
+    }
+
+    /// Reports every member on the new release, and completes the rollout.
+    pub(crate) fn complete(&mut self) {
+        let found_on_target = self.fleet.groups()[&self.group].counted().collect();
+        let verdict = Some(Verdict::Done);
+        self.ok(1, Command::Decide(Decision { verdict, found_on_target, ..self.decision() }));
+    }
+
+    /// Grants permits to the nodes `to`, while the nodes `out` are reported as unavailable.
+    pub(crate) fn grant(&mut self, to: &[u8], kind: PermitKind, out: &[u8]) -> Result<(), Refusal> {
+        let grants = to.iter().map(|number| (node(*number), kind)).collect();
+        let out = out.iter().map(|number| node(*number)).collect();
+        let unavailable = [(self.group.clone(), out)].into();
+        let decision = Decision { grants, unavailable, ..self.decision() };
+        self.say(1, Command::Decide(decision)).outcome.map(drop)
+    }
+
+    pub(crate) fn permit(&self, number: u8) -> PermitId {
+        self.fleet.permit_in(&self.group, node(number)).unwrap().id
+    }
+
+    pub(crate) fn begin(&mut self, number: u8) -> Result<Vec<Event>, Refusal> {
+        let (permit, incarnation) = (self.permit(number), Incarnation(1));
+        self.say(number, Command::Begin { permit, incarnation, nonce: Nonce(5) }).outcome
+    }
+
+    pub(crate) fn steer(&mut self, order: Order) -> Result<Vec<Event>, Refusal> {
+        let (group, person) = (self.group.clone(), String::new());
+        let (rollout, stage) = (self.rollout, 0);
+        self.say(1, Command::Steer { group, rollout, stage, order, person }).outcome
+    }
+
+    pub(crate) fn close(
+        &mut self,
+        number: u8,
+        by: u8,
+        proof: CloseProof,
+    ) -> Result<Vec<Event>, Refusal> {
+        let (permit, incarnation) = (self.permit(number), Incarnation(1));
+        self.say(by, Command::Close { permit, incarnation, proof }).outcome
+    }
+}

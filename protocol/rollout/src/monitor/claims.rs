@@ -1,0 +1,121 @@
+//! Claims: the leader's record of which notifications are sent, so that people get each one once.
+//!
+//! Every node with a destination wants to send each event there. It asks the leader first, and the first one may. If that node
+//! fails or dies, the next one may. A new leader knows no claims: a notification may then be sent twice, but is not lost.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use baton_base::time::Instant;
+
+/// Time limit for one attempt to send a notification.
+pub const SEND_WITHIN: Duration = Duration::from_secs(15);
+
+/// Time for which a node has a notification to itself.
+const HELD_FOR: Duration = SEND_WITHIN.saturating_add(Duration::from_secs(5));
+
+/// Number of notifications that the leader remembers.
+const CLAIMS_MAX: usize = 4_096;
+
+/// Notification: one event for one destination.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NotificationId([u8; 32]);
+
+impl NotificationId {
+    /// Returns the id of an event for a destination. A node that does not know the destination cannot compute the id, and so
+    /// cannot keep others from sending.
+    pub fn new(destination: &str, event_key: &str) -> Self {
+        let secret = blake3::derive_key("baton 2026-12 notifications", destination.as_bytes());
+        Self(*blake3::keyed_hash(&secret, event_key.as_bytes()).as_bytes())
+    }
+}
+
+/// Message of a node about a notification.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Claim {
+    /// The node wants to send the notification.
+    Wanted(NotificationId),
+    /// The node has sent the notification.
+    Sent(NotificationId),
+    /// The node has failed to send the notification.
+    Failed(NotificationId),
+}
+
+/// Answer of the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Turn {
+    /// The node may send the notification.
+    Send,
+    /// The node is to ask again.
+    Wait,
+    /// The notification has been sent.
+    Done,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum State {
+    HeldUntil(Instant),
+    Sent,
+}
+
+/// Latest notifications, as the leader knows them.
+#[derive(Debug, Default)]
+pub struct Claims {
+    states: BTreeMap<NotificationId, State>,
+    oldest_first: VecDeque<NotificationId>,
+}
+
+impl Claims {
+    /// Records a claim, and answers it.
+    pub fn answer(&mut self, now: Instant, claim: Claim) -> Turn {
+        let (Claim::Wanted(id) | Claim::Sent(id) | Claim::Failed(id)) = claim;
+        let (state, turn) = match (claim, self.states.get(&id)) {
+            (_, Some(State::Sent)) | (Claim::Sent(_), _) => (State::Sent, Turn::Done),
+            (Claim::Failed(_), _) => (State::HeldUntil(now), Turn::Wait),
+            (_, Some(State::HeldUntil(until))) if now < *until => return Turn::Wait,
+            _ => (State::HeldUntil(now.after(HELD_FOR)), Turn::Send),
+        };
+        if self.states.insert(id, state).is_none() {
+            self.oldest_first.push_back(id);
+        }
+        if self.oldest_first.len() > CLAIMS_MAX
+            && let Some(oldest) = self.oldest_first.pop_front()
+        {
+            self.states.remove(&oldest);
+        }
+        turn
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_node_sends_and_another_takes_over_if_it_fails_or_dies() {
+        let (mut claims, now) = (Claims::default(), Instant::ZERO);
+        let id = NotificationId::new("https://chat.example.org/secret", "rolled-back/r7");
+        assert_eq!(claims.answer(now, Claim::Wanted(id)), Turn::Send);
+        assert_eq!(claims.answer(now, Claim::Wanted(id)), Turn::Wait);
+        claims.answer(now, Claim::Failed(id));
+        assert_eq!(claims.answer(now, Claim::Wanted(id)), Turn::Send);
+        assert_eq!(claims.answer(now.after(SEND_WITHIN), Claim::Wanted(id)), Turn::Wait);
+        assert_eq!(claims.answer(now.after(HELD_FOR), Claim::Wanted(id)), Turn::Send);
+        claims.answer(now, Claim::Sent(id));
+        claims.answer(now, Claim::Failed(id));
+        assert_eq!(claims.answer(now.after(HELD_FOR * 9), Claim::Wanted(id)), Turn::Done);
+        let elsewhere = NotificationId::new("https://chat.example.org/other", "rolled-back/r7");
+        assert_eq!(claims.answer(now, Claim::Wanted(elsewhere)), Turn::Send);
+    }
+
+    #[test]
+    fn a_flood_of_claims_is_forgotten() {
+        let mut claims = Claims::default();
+        for number in 0..2 * CLAIMS_MAX {
+            claims.answer(Instant::ZERO, Claim::Sent(NotificationId::new("", &number.to_string())));
+        }
+        assert_eq!((claims.states.len(), claims.oldest_first.len()), (CLAIMS_MAX, CLAIMS_MAX));
+    }
+}

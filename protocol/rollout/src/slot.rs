@@ -1,0 +1,88 @@
+//! Slots: the two places in which a server can run the service of a group. An *instance* is the service in one slot.
+
+use core::fmt;
+use core::str::FromStr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use baton_base::id::{GroupName, NodeName};
+
+/// Ending of a name that stands for the second slot. No name of a node or group has a colon.
+const SECOND: &str = ":2";
+
+/// Place of an instance on its server. The slots take turns from one release to the next.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum Slot {
+    /// Slot that every server has.
+    #[default]
+    First,
+    /// Slot of servers that run two instances side by side.
+    Second,
+}
+
+impl Slot {
+    /// All slots.
+    pub const BOTH: [Self; 2] = [Self::First, Self::Second];
+
+    /// Returns the other slot.
+    pub fn other(self) -> Self {
+        self.pick([Self::Second, Self::First])
+    }
+
+    /// Returns this slot's value of a pair.
+    pub fn pick<T>(self, [first, second]: [T; 2]) -> T {
+        match self {
+            Self::First => first,
+            Self::Second => second,
+        }
+    }
+
+    /// Returns the name of this slot of a node or group.
+    pub fn of<N: Clone>(self, name: &N) -> InSlot<N> {
+        InSlot { name: name.clone(), slot: self }
+    }
+}
+
+/// Way in which two instances share the requests of one server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SideBySide {
+    /// The second slot has this port, and is a server of its own in the balancers.
+    Port(u16),
+    /// Both instances accept connections from the same listening socket. Balancers see one server.
+    Socket,
+}
+
+/// Name with a slot: `web` for the first slot, and `web:2` for the second.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct InSlot<N> {
+    /// Name of the node or group.
+    pub name: N,
+    /// Slot of the instance.
+    pub slot: Slot,
+}
+
+/// Name of an instance among those of a node.
+pub type InstanceName = InSlot<GroupName>;
+
+/// Name of an instance in the balancers of its group.
+pub type ServerName = InSlot<NodeName>;
+
+impl<N: fmt::Display> fmt::Display for InSlot<N> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.name, self.slot.pick(["", SECOND]))
+    }
+}
+
+impl<N: FromStr> FromStr for InSlot<N> {
+    type Err = N::Err;
+
+    fn from_str(text: &str) -> Result<Self, N::Err> {
+        let (name, slot) =
+            text.strip_suffix(SECOND).map_or((text, Slot::First), |name| (name, Slot::Second));
+        Ok(Self { name: name.parse()?, slot })
+    }
+}

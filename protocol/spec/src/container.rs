@@ -1,0 +1,125 @@
+//! Container of a release: the section `[container]` of `baton.toml`.
+//!
+//! The engine runs as root. So a release can only name settings that give it no rights on the server.
+
+use core::num::NonZeroU16;
+
+use serde::{Deserialize, Serialize};
+
+use baton_base::codec::Field;
+
+/// Options of `docker run` and `podman run` that a release may use. Those that end with `=` take any value.
+const HARMLESS: [&str; 9] = [
+    "--init",
+    "--read-only",
+    "--no-healthcheck",
+    "--security-opt=no-new-privileges",
+    "--cap-drop=",
+    "--hostname=",
+    "--shm-size=",
+    "--tmpfs=",
+    "--workdir=",
+];
+
+/// Settings of the containers that run the image of a release.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ContainerSpec {
+    /// Port inside the container; `None` if the service listens at the server's `port` there, too.
+    pub port: Option<NonZeroU16>,
+    /// Program instead of the image's entry point.
+    pub entrypoint: Option<String>,
+    /// User inside the container. The image could name the same one.
+    pub user: Option<String>,
+    /// Limit of the memory, such as `512m`.
+    pub memory: Option<String>,
+    /// Limit of the processors, such as `1.5`.
+    pub cpus: Option<String>,
+    /// Further options for the engine.
+    pub arguments: Vec<String>,
+    /// Whether tasks, jobs, workers and `baton run` start their commands themselves, and not as arguments of the entry point.
+    #[serde(with = "Field::<6>")]
+    pub bypass_entrypoint: bool,
+}
+
+/// Why a release cannot run in a container.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ContainerError {
+    /// An option could give rights on the server.
+    #[error(
+        "container.arguments: a release cannot use \"{0}\", only {harmless}. Other options belong in \
+         [groups.NAME.container] of each server's node.toml",
+        harmless = HARMLESS.join(" ")
+    )]
+    Argument(String),
+    /// The engine cannot read a variable from a file.
+    #[error(
+        "env: {0:?} cannot be passed to a container: a name has only letters, digits and _ . -, and a value has one line"
+    )]
+    Variable(String),
+    /// The release has `assets`.
+    #[error(
+        "assets: baton cannot add files to an image. Serve the static files from a volume, or from another server"
+    )]
+    Assets,
+}
+
+impl ContainerSpec {
+    /// Refuses options that could give rights on the server.
+    pub(super) fn check(&self) -> Result<(), ContainerError> {
+        let is_harmless = |word: &str| {
+            HARMLESS.iter().any(|it| word == *it || (it.ends_with('=') && word.starts_with(it)))
+        };
+        let refused = self.arguments.iter().find(|word| !is_harmless(word));
+        refused.map_or(Ok(()), |word| Err(ContainerError::Argument(word.clone())))
+    }
+}
+
+/// Refuses a variable that is not one line `NAME=value`. For other lines, engines pass on their own variables.
+///
+/// # Errors
+/// The name or the value does not fit into such a line.
+pub fn check_variable(name: &str, value: &str) -> Result<(), ContainerError> {
+    let letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
+    let fits = !name.is_empty() && name.chars().all(letter) && !value.contains(['\n', '\r', '\0']);
+    fits.then_some(()).ok_or_else(|| ContainerError::Variable(name.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::service::{fill, parse};
+
+    fn file(rest: &str) -> String {
+        format!("[ready]\nhttp = 'http://127.0.0.1:80/'\n[container]\n{rest}")
+    }
+
+    #[test]
+    fn an_image_needs_no_command() {
+        let spec = parse(&file("[run]\nenv = { A = 'b' }")).unwrap().spec.unwrap();
+        assert!(!spec.needs_own_unit());
+    }
+
+    #[test]
+    fn a_release_gets_no_rights_on_the_server() {
+        assert!(parse(&file("arguments = ['--init', '--tmpfs=/tmp']")).is_ok());
+        for word in [
+            "--privileged",
+            "-v/:/host",
+            "--init-path=/etc/shadow",
+            "--tmpfs",
+            "--security-opt=seccomp=unconfined",
+            "alpine",
+        ] {
+            let error = parse(&file(&format!("arguments = ['{word}']"))).unwrap_err().to_string();
+            assert!(error.contains(word) && error.contains("node.toml"), "{error}");
+        }
+        let error = parse(&file("volumes = ['/:/host']")).unwrap_err().to_string();
+        assert!(error.contains("node.toml"), "{error}");
+    }
+
+    #[test]
+    fn a_variable_has_one_line_also_after_it_is_filled_in() {
+        let spec = parse(&file("[run]\nenv = { A = '${a}' }")).unwrap().spec.unwrap();
+        assert!(fill(&spec, &[("a".to_owned(), "1\nSECRET".to_owned())].into()).is_err());
+    }
+}

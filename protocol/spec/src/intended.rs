@@ -1,0 +1,125 @@
+//! Answers that a release gives on purpose, although their status is 400 or more: `intended` under `[ready]`.
+
+use core::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::route::{ID, METHODS, fold_path};
+use baton_base::limits::PAGE_BYTES_MAX;
+
+/// Entries of one release.
+pub const INTENDED_MAX: usize = 32;
+
+/// Entry such as `503`, `/old 410` or `POST /orders/* 503`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IntendedAnswer {
+    method: Option<String>,
+    /// Path that stands for itself and, unless it is `/`, for all below it.
+    path: Option<String>,
+    status: u16,
+}
+
+/// Entries of a release.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Intended(pub Vec<IntendedAnswer>);
+
+impl FromStr for IntendedAnswer {
+    type Err = String;
+
+    /// Takes the words in any order.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let error = || {
+            format!(
+                "\"{text}\" is no intended answer: write one status from 400 to 599, alone or with a method and a path without a query, as in \"POST /orders 503\""
+            )
+        };
+        let (mut method, mut path, mut status) = (None, None, None);
+        for word in text.split_whitespace() {
+            let is_first = match (word.parse::<u16>(), word.to_ascii_uppercase()) {
+                (Ok(number @ 400..600), _) => status.replace(number).is_none(),
+                (_, name) if METHODS.contains(&name.as_str()) => method.replace(name).is_none(),
+                _ => {
+                    word.starts_with('/')
+                        && !word.contains(['?', '#'])
+                        && path.replace(word.to_owned()).is_none()
+                }
+            };
+            if !is_first || word.len() > PAGE_BYTES_MAX {
+                return Err(error());
+            }
+        }
+        Ok(Self { method, path, status: status.ok_or_else(error)? })
+    }
+}
+
+impl IntendedAnswer {
+    fn has_path(&self, folded: &str) -> bool {
+        let Some(own) = &self.path else { return true };
+        let mut segments = folded.split('/').skip(1);
+        own.trim_matches('/').split('/').all(|wanted| {
+            segments.next().is_some_and(|segment| match wanted.strip_suffix('*') {
+                Some(beginning) => segment.starts_with(beginning),
+                None => wanted == ID || wanted == segment || fold_path(wanted) == segment,
+            })
+        })
+    }
+}
+
+impl Intended {
+    /// Whether a status is intended for a route, such as `GET /orders/:id`. An empty route stands for an unknown one.
+    pub fn covers(&self, route: &str, status: u16) -> bool {
+        let (method, path) = route.split_once(' ').unwrap_or_default();
+        self.0.iter().any(|entry| {
+            entry.status == status
+                && entry.method.as_ref().is_none_or(|own| own == method)
+                && entry.has_path(path)
+        })
+    }
+
+    /// Whether a status is intended for the page or file at this path.
+    pub fn covers_page(&self, path: &str, status: u16) -> bool {
+        self.covers(&format!("GET {}", fold_path(path)), status)
+    }
+
+    /// Whether some status of a class, such as 5 for 500 to 599, is intended for every route.
+    pub fn covers_class(&self, class: u16) -> bool {
+        self.0.iter().any(|entry| entry.status / 100 == class && self.covers("", entry.status))
+    }
+
+    /// Whether the entries are within their bounds.
+    pub fn is_bounded(&self) -> bool {
+        let mut texts = self.0.iter().flat_map(|entry| entry.method.iter().chain(&entry.path));
+        self.0.len() <= INTENDED_MAX && texts.all(|text| text.len() <= PAGE_BYTES_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_covers_its_status_below_its_path() {
+        for (entry, route, is_covered) in [
+            ("503", "", true),
+            ("500", "GET /", false),
+            ("/ 503", "GET /", true),
+            ("/ 503", "GET /cart", false),
+            (" 503  post /orders/ ", "POST /orders/:id", true),
+            ("POST 503", "GET /orders", false),
+            ("/orders 503", "GET /ordersheet", false),
+            ("/orders* 503", "GET /ordersheet", true),
+            ("/orders 503", "", false),
+            ("/orders/*/pay 503", "POST /orders/:id/pay", true),
+            ("/orders/17 503", "GET /orders/:id", true),
+        ] {
+            assert_eq!(
+                Intended(vec![entry.parse().unwrap()]).covers(route, 503),
+                is_covered,
+                "{entry} {route}"
+            );
+        }
+        for entry in ["", "200", "5xx", "/a", "403 404", "orders 503", "/a?b 503"] {
+            assert!(entry.parse::<IntendedAnswer>().is_err(), "{entry}");
+        }
+    }
+}

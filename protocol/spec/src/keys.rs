@@ -1,0 +1,74 @@
+//! Check for unknown keys in configuration files. An unknown key is an error that suggests the nearest known one. If
+//! misspelled keys were ignored, their settings would silently have no effect.
+
+use baton_base::text::nearest;
+
+/// Unknown key in a configuration file.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("unknown key \"{key}\"{}{}", self.hint(), self.choice())]
+pub struct UnknownKey {
+    /// Key with its sections, such as `ready.htpp`.
+    pub key: String,
+    /// Most similar known key in the same section.
+    pub nearest: Option<String>,
+    /// Dotted name of the section; empty at the top level of the file.
+    pub section: String,
+    /// All known keys of the section.
+    pub known: Vec<&'static str>,
+}
+
+impl UnknownKey {
+    fn hint(&self) -> String {
+        let hint = self.nearest.as_ref().map(|near| format!("; did you mean \"{near}\"?"));
+        hint.unwrap_or_else(|| ".".to_owned())
+    }
+
+    fn choice(&self) -> String {
+        let section = match self.section.as_str() {
+            "" => "The file".to_owned(),
+            section => format!("[{section}]"),
+        };
+        format!(" {section} may have {}", self.known.join(", "))
+    }
+}
+
+/// Refuses the first key of `table` that is not in `known`. `section` is the dotted name of the table, empty at the top
+/// level of the file.
+///
+/// # Errors
+/// See [`UnknownKey`].
+pub fn check(table: &toml::Table, section: &str, known: &[&'static str]) -> Result<(), UnknownKey> {
+    let dotted =
+        |key: &str| if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };
+    match table.keys().find(|key| !known.contains(&key.as_str())) {
+        None => Ok(()),
+        Some(key) => Err(UnknownKey {
+            key: dotted(key),
+            nearest: nearest(key, known).map(dotted),
+            section: section.to_owned(),
+            known: known.to_vec(),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_misspelt_key_is_named_with_the_one_that_was_meant() {
+        let table: toml::Table = "intervall = 1".parse().unwrap();
+        let said = |section| check(&table, section, &["http", "interval"]).unwrap_err().to_string();
+        let hint = "unknown key \"ready.intervall\"; did you mean \"ready.interval\"? ";
+        assert_eq!(said("ready"), format!("{hint}[ready] may have http, interval"));
+        assert!(said("").ends_with("The file may have http, interval"), "{}", said(""));
+        assert_eq!(check(&table, "", &["intervall"]), Ok(()));
+    }
+
+    #[test]
+    fn a_key_like_no_other_gets_no_guess() {
+        let table: toml::Table = "replicas = 1".parse().unwrap();
+        let said = check(&table, "run", &["command", "env"]).unwrap_err().to_string();
+        assert_eq!(said, "unknown key \"run.replicas\". [run] may have command, env");
+    }
+}

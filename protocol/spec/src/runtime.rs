@@ -1,0 +1,208 @@
+//! Section `[runtime]` of `baton.toml`: the programs that a build installs, and the system's packages that each server needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+
+use super::service::SpecError;
+
+/// Directory of a release in which its runtimes lie.
+pub const DIRECTORY: &str = ".baton-runtime";
+
+/// Packages in one list, and bytes of a name or a version.
+pub const PACKAGES_MAX: usize = 100;
+pub(crate) const WORD_BYTES_MAX: usize = 64;
+
+/// Keys of the section.
+pub const KEYS: [&str; 12] = [
+    "node", "pnpm", "yarn", "python", "uv", "poetry", "ruby", "java", "maven", "gradle", "go",
+    "packages",
+];
+
+/// Runtime, or a tool that goes with one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[allow(missing_docs)]
+pub enum Tool {
+    Node,
+    Pnpm,
+    Yarn,
+    Python,
+    Uv,
+    Poetry,
+    Ruby,
+    Java,
+    Maven,
+    Gradle,
+    Go,
+}
+
+impl Tool {
+    /// Returns its key.
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    /// Returns whether a release with a process gets it. The others only build.
+    pub fn is_shipped(self) -> bool {
+        matches!(
+            self,
+            Self::Node | Self::Pnpm | Self::Yarn | Self::Python | Self::Ruby | Self::Java
+        )
+    }
+
+    /// Returns the programs that it brings, its own first.
+    pub fn programs(self) -> &'static [&'static str] {
+        match self {
+            Self::Node => &["node", "npm", "npx"],
+            Self::Pnpm => &["pnpm"],
+            Self::Yarn => &["yarn"],
+            Self::Python => &["python3", "python", "pip", "pip3"],
+            Self::Uv => &["uv"],
+            Self::Poetry => &["poetry"],
+            Self::Ruby => &["ruby", "bundle", "gem", "rake"],
+            Self::Java => &["java"],
+            Self::Maven => &["mvn"],
+            Self::Gradle => &["gradle"],
+            Self::Go => &["go"],
+        }
+    }
+
+    /// Returns the tool that brings a program.
+    pub fn of_program(program: &str) -> Option<Self> {
+        use Tool::{Go, Gradle, Java, Maven, Node, Pnpm, Poetry, Python, Ruby, Uv, Yarn};
+        [Node, Pnpm, Yarn, Python, Uv, Poetry, Ruby, Java, Maven, Gradle, Go]
+            .into_iter()
+            .find(|it| it.programs().contains(&program))
+    }
+}
+
+/// Content of the section.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Runtime {
+    /// Beginning of the version of each tool, such as `22` or `3.13.1`; empty for the newest.
+    pub tools: BTreeMap<Tool, String>,
+    /// Packages of the system, by Debian's names.
+    pub packages: BTreeSet<String>,
+}
+
+/// Checks the names of packages, which become part of a command for people.
+pub(crate) fn packages(
+    key: &'static str,
+    names: Vec<String>,
+) -> Result<BTreeSet<String>, SpecError> {
+    let checked = |(at, name): (usize, String)| match name.trim().to_ascii_lowercase() {
+        _ if at >= PACKAGES_MAX => Err(SpecError::Address {
+            key,
+            value: name,
+            wanted: "among the first 100: name fewer packages",
+        }),
+        clean if is_package(&clean) => Ok(clean),
+        _ => Err(SpecError::Address {
+            key,
+            value: name,
+            wanted: "the name of one package, such as libpq5",
+        }),
+    };
+    names.into_iter().enumerate().map(checked).collect()
+}
+
+/// Returns whether a text can be the name of a package.
+pub fn is_package(text: &str) -> bool {
+    text.len() <= WORD_BYTES_MAX
+        && text.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && text.chars().all(|it| it.is_ascii_alphanumeric() || "+-._".contains(it))
+}
+
+impl Runtime {
+    pub(crate) fn of(mut table: toml::Table) -> Result<Self, SpecError> {
+        let names = table.remove("packages").map(toml::Value::try_into).transpose();
+        let names = names.map_err(|_| {
+            SpecError::Runtime(
+                "packages: invalid type: write a list such as [\"libpq5\"]".to_owned(),
+            )
+        })?;
+        let mut runtime = Self {
+            packages: packages("runtime.packages", names.unwrap_or_default())?,
+            ..Self::default()
+        };
+        for (name, value) in table {
+            let text = match &value {
+                toml::Value::String(text) => text.trim().to_ascii_lowercase(),
+                toml::Value::Integer(number) => number.to_string(),
+                // 3.10 would be 3.1.
+                _ => {
+                    return Err(SpecError::Runtime(format!(
+                        "{name}: invalid type: write the version in quotes, such as \"3.10\""
+                    )));
+                }
+            };
+            let version = version_in(&text).ok_or_else(|| {
+                SpecError::Runtime(format!("{name}: write the beginning of one version in quotes, such as \"22\" or \"3.13\", or \"latest\""))
+            })?;
+            let tool = toml::Value::String(name)
+                .try_into()
+                .map_err(|it: toml::de::Error| SpecError::Toml(it.to_string()))?;
+            runtime.tools.insert(tool, version.to_owned());
+        }
+        let needs = [
+            (Tool::Pnpm, Tool::Node),
+            (Tool::Yarn, Tool::Node),
+            (Tool::Maven, Tool::Java),
+            (Tool::Gradle, Tool::Java),
+        ];
+        match needs.iter().find(|(tool, base)| {
+            runtime.tools.contains_key(tool) && !runtime.tools.contains_key(base)
+        }) {
+            Some((tool, base)) => Err(SpecError::Runtime(format!(
+                "{} needs a version of {}, too",
+                tool.name(),
+                base.name()
+            ))),
+            None => Ok(runtime),
+        }
+    }
+
+    /// Returns whether a release with a process has a runtime of its own.
+    pub fn is_shipped(&self) -> bool {
+        self.tools.keys().any(|it| it.is_shipped())
+    }
+}
+
+/// Returns the numbers of a version, which people also write as `v22` and `22.x`.
+fn version_in(text: &str) -> Option<&str> {
+    if matches!(text, "latest" | "*") {
+        return Some("");
+    }
+    let numbers = text.trim_start_matches('v').trim_end_matches(".x").trim_end_matches(".*");
+    let is_number = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit());
+    (numbers.len() <= WORD_BYTES_MAX && numbers.split('.').all(is_number)).then_some(numbers)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::service::parse;
+
+    #[test]
+    fn a_version_is_the_beginning_of_one_however_it_is_spelled() {
+        let file = |keys: &str| {
+            parse(&format!("[run]\ncommand = ['a']\n[ready]\ntcp = 80\n[runtime]\n{keys}"))
+        };
+        let clean = file("node = '22'").unwrap();
+        assert!(clean.build.is_some(), "the runtime alone needs a build");
+        for spelled in ["node = 22", "node = ' v22 '", "node = '22.x'"] {
+            assert_eq!(file(spelled).as_ref(), Ok(&clean));
+        }
+        for (keys, said) in [
+            ("python = 3.10", "in quotes"),
+            ("node = '>=22'", "one version"),
+            ("node = '22 --channel x'", "one version"),
+            ("nodejs = '22'", "did you mean \"runtime.node\""),
+            ("pnpm = '10'", "version of node"),
+            ("packages = ['a; b']", "one package"),
+            ("node = '22'\n[container]", "image"),
+        ] {
+            assert!(file(keys).unwrap_err().to_string().contains(said), "{keys}");
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Service definition of a release: `baton.toml` at the root of the released tree.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::container::ContainerSpec;
+use super::job::{JobSpec, JobTitle};
+use super::question::HttpQuestion;
+use super::site::SiteRules;
+use super::task::{TaskSpec, TaskTitle};
+pub use super::template::TemplateError;
+use crate::intended::Intended;
+pub use crate::reader::{
+    BuildSpec, EXAMPLE, ImageRecipe, Install, LEAST_FILE, Recipe, ServiceFile, SpecError, fill,
+    http_port, parse, variables,
+};
+use baton_base::codec::{Field, Variant};
+use baton_base::id::WorkerName;
+use baton_base::path::SafePath;
+
+/// Number of the signal that usually asks a process to stop.
+const SIGTERM: i32 = 15;
+
+/// Default of `drain.timeout`.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Service definition that a release carries. Texts may contain `${name}`, which each node replaces by the variable in
+/// its own configuration of the group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceSpec {
+    /// Start and stop of the service.
+    pub run: Run,
+    /// Check that the service is ready.
+    pub ready: Readiness,
+    /// Removal of the service from traffic.
+    pub drain: Drain,
+    /// Commands that run once for each release and group, in order.
+    pub tasks: Vec<TaskSpec>,
+    /// Directories with static files. While two releases are in service, each has the files of both there.
+    pub assets: Vec<SafePath>,
+    /// Further processes, which get no requests. They also have the variables of `run`.
+    pub workers: BTreeMap<WorkerName, Run>,
+    /// Settings for all these processes, if the release is an image.
+    pub container: Option<ContainerSpec>,
+    /// Whether the release has no process of its own: a web server or PHP-FPM reads its files.
+    #[serde(with = "Field::<3>")]
+    pub is_files: bool,
+    /// Commands that run at set times, each time on one server of the group.
+    #[serde(with = "Field::<4>")]
+    pub jobs: Vec<JobSpec>,
+    /// Directories in which the release may write. Each server has its own, which begin with the files that the
+    /// release has there, and vanish with the release.
+    #[serde(with = "Field::<4>")]
+    pub writable: Vec<SafePath>,
+    /// Whether a release of files has workers. This keeps it from daemons of a lower level, which would refuse it.
+    #[serde(with = "Field::<4>")]
+    pub has_workers_beside_files: bool,
+    /// Whether a build has put runtimes into the release, which its processes find first.
+    #[serde(with = "Field::<5>")]
+    pub has_runtime: bool,
+    /// Workers that run on only one server of the group.
+    #[serde(with = "Field::<6>")]
+    pub once: Vec<WorkerName>,
+    /// Rules for the web server, if the release has no process.
+    #[serde(with = "Field::<6>")]
+    pub site: SiteRules,
+}
+
+impl ServiceSpec {
+    /// Whether the release needs a process, and has neither a command nor an image, so that only a unit of the server can start it.
+    pub fn needs_own_unit(&self) -> bool {
+        self.run.command.is_empty() && self.container.is_none() && !self.is_files
+    }
+
+    /// Returns the settings of the main process and of each worker.
+    pub fn processes(&self) -> impl Iterator<Item = &Run> {
+        [&self.run].into_iter().chain(self.workers.values())
+    }
+
+    /// Returns the names and times of the tasks.
+    pub fn titles(&self) -> Vec<TaskTitle> {
+        self.tasks.iter().map(|task| task.title.clone()).collect()
+    }
+
+    /// Returns the names and times of the jobs.
+    pub fn job_titles(&self) -> Vec<JobTitle> {
+        self.jobs.iter().map(|job| job.title.clone()).collect()
+    }
+}
+
+/// Settings for starting and stopping a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    /// Program and its arguments. A relative program is a file of the release. Empty if a unit or an image names it.
+    pub command: Vec<String>,
+    /// Environment variables, added to a small fixed set.
+    pub env: BTreeMap<String, String>,
+    /// Number of the signal that asks the service to stop; `None` for that of the image, or SIGTERM.
+    pub stop_signal: Option<i32>,
+    /// Time that the service has to stop before it is killed.
+    pub stop_timeout: Duration,
+}
+
+impl Run {
+    /// Settings of a release without a command, which a systemd unit of the server starts.
+    pub fn by_unit() -> Self {
+        let (env, stop_timeout) = (BTreeMap::new(), Duration::from_secs(10));
+        Self { command: Vec::new(), env, stop_signal: None, stop_timeout }
+    }
+
+    /// Returns the number of the signal that stops a program outside of a container.
+    pub fn signal(&self) -> i32 {
+        self.stop_signal.unwrap_or(SIGTERM)
+    }
+}
+
+/// Settings of the readiness check.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Readiness {
+    /// The probe.
+    pub probe: Probe,
+    /// Time between two probes.
+    pub interval: Duration,
+    /// Time limit for one answer.
+    pub timeout: Duration,
+    /// Time limit from the start of the service to the first successful probe.
+    pub deadline: Duration,
+    /// Details of a probe by HTTP.
+    #[serde(with = "Field::<3>")]
+    pub question: HttpQuestion,
+    /// Paths that must work, beside the front page that each visit asks for. An empty list turns the visit off.
+    #[serde(with = "Field::<5>")]
+    pub pages: Option<Vec<String>>,
+    /// Answers that are no failures.
+    #[serde(with = "Field::<6>")]
+    pub intended: Intended,
+}
+
+impl Readiness {
+    /// Returns the default settings for a probe.
+    pub fn by(probe: Probe) -> Self {
+        let [interval, timeout, deadline] = [1, 2, 60].map(Duration::from_secs);
+        Self {
+            probe,
+            interval,
+            timeout,
+            deadline,
+            question: HttpQuestion::default(),
+            pages: None,
+            intended: Intended::default(),
+        }
+    }
+
+    /// Returns the pages of a visit; `None` if there is no visit. `has_site` says that a balancer reaches the service by HTTP.
+    pub fn visited(&self, front: &str, has_site: bool) -> Option<Vec<String>> {
+        let is_on = match (&self.pages, &self.probe) {
+            (Some(pages), _) => !pages.is_empty(),
+            (None, Probe::Http(_)) => true,
+            (None, Probe::Grpc(_)) => false,
+            (None, Probe::Tcp(_) | Probe::Command(_) | Probe::Nothing(())) => has_site,
+        };
+        // A site whose probe asks for its login may have no other page that shows its styles.
+        let login = || Vec::from_iter(self.probe.path().filter(|path| path.contains("login")));
+        let further = self.pages.clone().unwrap_or_else(login).into_iter().filter(|it| it != front);
+        is_on.then(|| [front.to_owned()].into_iter().chain(further).collect())
+    }
+
+    /// Returns the path at which a balancer gets the same answer with a plain request, if there is one.
+    pub fn path(&self) -> Option<String> {
+        self.probe.path().filter(|_| self.question == HttpQuestion::default())
+    }
+}
+
+/// Readiness probe.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Probe {
+    /// `GET` of an address.
+    Http(String),
+    /// TCP connection to `host:port`.
+    Tcp(String),
+    /// Command that must exit with 0, run in the release's directory.
+    Command(Vec<String>),
+    /// No question: files are ready once they are in their place.
+    Nothing(#[serde(with = "Variant::<3>")] ()),
+    /// gRPC's health service at `host:port`, which may be followed by `/` and the name of a service.
+    Grpc(#[serde(with = "Variant::<4>")] String),
+}
+
+/// Bytes of a probe path that a header carries. Longer paths are unlikely to be health checks.
+const PATH_BYTES_MAX: usize = 256;
+
+impl Probe {
+    /// Returns the path of an HTTP probe, if it is the same on every node.
+    pub fn path(&self) -> Option<String> {
+        let Self::Http(url) = self else { return None };
+        let (_, path) = url.strip_prefix("http://")?.split_once('/')?;
+        let fits = !path.contains("${") && path.len() < PATH_BYTES_MAX;
+        fits.then(|| format!("/{path}"))
+    }
+}
+
+/// Settings for taking a service out of traffic before it is stopped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drain {
+    /// `IP:port` on which the service listens. Drained means that no established connection to it is left. 0.0.0.0
+    /// stands for every address. Without this key, each node takes the group's port at every address.
+    pub listen: Option<String>,
+    /// Time that open connections have to end once the balancers have stopped sending. After that the service is stopped.
+    pub timeout: Duration,
+    /// Time that the balancer may take to notice that the node drains: its check interval times the number
+    /// of checks it needs, plus a margin. Zero if there is no balancer.
+    pub balancer_delay: Duration,
+    /// Reaction to connections that are still open after `timeout`.
+    #[serde(with = "Field::<3>")]
+    pub on_timeout: OnTimeout,
+    /// Time that the balancer may take to notice that the node is back, if that differs.
+    #[serde(default, with = "Field::<5>")]
+    pub return_delay: Option<Duration>,
+}
+
+/// Reaction to connections that outlast `drain.timeout`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OnTimeout {
+    /// The service gets its stop signal.
+    #[default]
+    Stop,
+    /// The service goes on, and the rollout of a new release fails.
+    Fail,
+}

@@ -1,0 +1,258 @@
+//! Rules of a site that travel with its release: `root`, `closed` and `fallback` under `[files]`.
+//!
+//! They are values, and never lines for nginx. A manifest from another node can hold any text, so each node checks them.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use baton_base::path::SafePath;
+
+/// Entries of `closed`. The log holds them for each release.
+pub const CLOSED_MAX: usize = 64;
+
+/// Bytes of a path in these keys.
+pub const PATH_BYTES_MAX: usize = 120;
+
+/// Stars in one entry of `closed`. Each one multiplies the work of nginx for a long request path.
+const STARS_MAX: usize = 2;
+
+/// Beginning of an entry that holds in each directory.
+pub const ANY_DIRECTORY: &str = "**/";
+
+/// Rules for the web server that reads a release of files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteRules {
+    /// Directory that is served, with an empty text for the top of the release. Without it, the site chooses.
+    pub root: Option<String>,
+    /// Paths that no request may reach, from the top of the release.
+    pub closed: Vec<String>,
+    /// Page below the root that answers the routes of a single-page application.
+    pub fallback: Option<String>,
+}
+
+/// Reason why a value under `[files]` is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("files.{key}: {path:?} {fault}")]
+pub struct RuleError {
+    /// Key that has the value.
+    pub key: &'static str,
+    /// Value.
+    pub path: String,
+    /// Fault of the value.
+    pub fault: Fault,
+}
+
+/// Fault of a value under `[files]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Fault {
+    /// The path is empty, or leaves the release.
+    #[error("is not a path inside the release, such as public/docs")]
+    Outside,
+    /// The path is longer than [`PATH_BYTES_MAX`].
+    #[error("is longer than {PATH_BYTES_MAX} bytes")]
+    TooLong,
+    /// The list is longer than [`CLOSED_MAX`].
+    #[error("is entry {}, and {CLOSED_MAX} are allowed. Name a directory, or a pattern such as *.sql", CLOSED_MAX + 1)]
+    TooMany,
+    /// nginx would give a character of the path a meaning.
+    #[error("may only have letters, digits and / . _ - + @")]
+    Characters,
+    /// The pattern has a form that baton does not know.
+    #[error(
+        "is no pattern that baton knows. It may begin with **/, and have two * that stand for a part of one name"
+    )]
+    Pattern,
+    /// The fallback could be a script, which nginx would send as text.
+    #[error("is no page: name a file that ends in .html, and has no name that begins with a dot")]
+    NoPage,
+    /// The service can change what lies there.
+    #[error("lies in a path of writable, where an upload could become a page or a script")]
+    Writable,
+    /// The site would answer nothing, or no route.
+    #[error("would close the root or the fallback of the site")]
+    ClosesAll,
+    /// The release lacks the path, or has a link there.
+    #[error("is not in the release, or is a link. Check the path, the build's output and exclude")]
+    Missing,
+}
+
+/// Returns a path without the beginning and the end that people also write, as in `./dist/` and `/vendor`.
+fn trimmed(text: &str) -> String {
+    let text = text.trim().trim_end_matches('/');
+    let inside = text.strip_prefix("./").unwrap_or(text).trim_start_matches('/');
+    if inside == "." { String::new() } else { inside.to_owned() }
+}
+
+fn check_path(path: &str) -> Result<(), Fault> {
+    if path.len() > PATH_BYTES_MAX {
+        return Err(Fault::TooLong);
+    }
+    match path.parse::<SafePath>().is_err() || path.contains(|c: char| c.is_control() || c == '\\')
+    {
+        true => Err(Fault::Outside),
+        false => Ok(()),
+    }
+}
+
+fn check_plain(path: &str) -> Result<(), Fault> {
+    check_path(path)?;
+    let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+@".contains(c));
+    if is_plain { Ok(()) } else { Err(Fault::Characters) }
+}
+
+/// Checks the entries of `closed`.
+///
+/// # Errors
+/// The list is too long, or an entry is no path inside a release.
+pub fn check_closed(entries: &[String]) -> Result<(), RuleError> {
+    for (position, entry) in entries.iter().enumerate() {
+        let path = entry.strip_prefix(ANY_DIRECTORY).unwrap_or(entry);
+        let is_odd =
+            path.contains("**") || path.matches('*').count() > STARS_MAX || path.starts_with('!');
+        let fault = if position >= CLOSED_MAX {
+            Some(Fault::TooMany)
+        } else if is_odd {
+            Some(Fault::Pattern)
+        } else {
+            check_path(path).err()
+        };
+        if let Some(fault) = fault {
+            return Err(RuleError { key: "closed", path: entry.clone(), fault });
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a name fits a pattern in which `*` stands for any text.
+pub fn fits(pattern: &str, name: &str) -> bool {
+    let (pattern, name) = (pattern.to_ascii_lowercase(), name.to_ascii_lowercase());
+    let Some((first, others)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, last) = others.rsplit_once('*').unwrap_or(("", others));
+    let between = name.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
+    between.is_some_and(|between| between.contains(middle))
+}
+
+/// Returns whether an entry of `closed` covers a path of the release, itself or by one of its parents.
+pub fn closes(entry: &str, path: &str) -> bool {
+    let names = Vec::from_iter(path.split('/'));
+    let (patterns, starts) = match entry.strip_prefix(ANY_DIRECTORY) {
+        Some(rest) => (Vec::from_iter(rest.split('/')), names.len()),
+        None => (Vec::from_iter(entry.split('/')), 1),
+    };
+    let mut windows = names.windows(patterns.len()).take(starts);
+    windows.any(|names| patterns.iter().zip(names).all(|(pattern, name)| fits(pattern, name)))
+}
+
+impl SiteRules {
+    /// Returns the rules for values as people write them. A fallback without a root lies at the top of the release.
+    pub(super) fn written(root: Option<&str>, closed: &[String], fallback: Option<&str>) -> Self {
+        Self {
+            root: root.map(trimmed).or_else(|| fallback.map(|_| String::new())),
+            closed: closed.iter().map(|entry| trimmed(entry)).collect(),
+            fallback: fallback.map(trimmed),
+        }
+    }
+
+    /// Returns the path of the fallback from the top of the release.
+    pub fn fallback_path(&self) -> Option<String> {
+        let (root, page) = (self.root.as_deref().unwrap_or_default(), self.fallback.as_ref()?);
+        Some(if root.is_empty() { page.clone() } else { format!("{root}/{page}") })
+    }
+
+    /// Returns the paths that only the release may fill, each with its key.
+    pub fn fixed_paths(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let root = self.root.clone().filter(|root| !root.is_empty());
+        let all = [("root", root), ("fallback", self.fallback_path())];
+        all.into_iter().filter_map(|(key, path)| Some((key, path?)))
+    }
+
+    /// Checks the values beside the paths of `writable`.
+    pub(super) fn check(&self, writable: &[SafePath]) -> Result<(), RuleError> {
+        check_closed(&self.closed)?;
+        for (key, path) in self.fixed_paths() {
+            let refused = |fault| RuleError { key, path: path.clone(), fault };
+            check_plain(&path).map_err(refused)?;
+            if writable.iter().any(|parent| Path::new(&path).starts_with(parent)) {
+                return Err(refused(Fault::Writable));
+            }
+            if let Some(entry) = self.closed.iter().find(|entry| closes(entry, &path)) {
+                return Err(RuleError {
+                    key: "closed",
+                    path: entry.clone(),
+                    fault: Fault::ClosesAll,
+                });
+            }
+        }
+        // PHP would run `page.php/a.html`.
+        let is_page = |page: &&String| {
+            page.ends_with(".html")
+                && !page.contains(".php/")
+                && !page.split('/').any(|name| name.starts_with('.'))
+        };
+        match self.fallback.as_ref().filter(|page| !is_page(page)) {
+            Some(page) => {
+                Err(RuleError { key: "fallback", path: page.clone(), fault: Fault::NoPage })
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::{SpecError, parse};
+
+    fn rules(lines: &str) -> Result<SiteRules, SpecError> {
+        parse(&format!("writable = ['cache']\n[files]\n{lines}"))
+            .map(|file| file.spec.unwrap().site)
+    }
+
+    #[test]
+    fn ordinary_spellings_give_the_same_rules() {
+        let clean =
+            rules("root = 'dist'\nclosed = ['dist/drafts']\nfallback = 'index.html'").unwrap();
+        let typed =
+            rules("root = './dist/'\nclosed = '/dist/drafts/'\nfallback = '/index.html'").unwrap();
+        assert_eq!(typed, clean);
+        assert_eq!(rules("root = '.'").unwrap().root.as_deref(), Some(""));
+    }
+
+    #[test]
+    fn values_that_could_harm_a_server_are_refused() {
+        for (lines, fault) in [
+            ("root = '../etc'", Fault::Outside),
+            ("root = 'a; root /etc'", Fault::Characters),
+            ("root = '$host'", Fault::Characters),
+            ("root = 'cache/site'", Fault::Writable),
+            ("fallback = 'cache/index.html'", Fault::Writable),
+            ("fallback = 'config.php'", Fault::NoPage),
+            ("fallback = '.secret/a.html'", Fault::NoPage),
+            ("closed = ['/']", Fault::Outside),
+            ("closed = ['a/**/b']", Fault::Pattern),
+            ("closed = ['!a']", Fault::Pattern),
+            ("closed = [\"a\\nb\"]", Fault::Outside),
+            ("root = 'public'\nclosed = ['pub*']", Fault::ClosesAll),
+        ] {
+            let refusal = rules(lines).unwrap_err();
+            assert!(
+                matches!(&refusal, SpecError::Site(error) if error.fault == fault),
+                "{lines}: {refusal}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_entry_closes_its_path_and_all_below_it() {
+        for (entry, closed, open) in [
+            ("vendor", "Vendor/a/b.php", "js/vendor/a.js"),
+            ("bin", "bin", "binary"),
+            ("*.sql", "dump.sql", "backup/dump.sql"),
+            ("**/*.sql", "backup/dump.sql", "dump.sql.html"),
+            ("plugins/*/config", "plugins/a/config/b", "plugins/config"),
+        ] {
+            assert!(closes(entry, closed) && !closes(entry, open), "{entry}");
+        }
+    }
+}

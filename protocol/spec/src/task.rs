@@ -1,0 +1,50 @@
+//! Tasks of a release: commands that run once, on one server or on each, before or after the rollout.
+
+use core::fmt;
+use core::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use baton_base::codec::Field;
+use baton_base::id::TaskName;
+
+/// Task that a release brings, as its `baton.toml` defines it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskSpec {
+    /// Name and time of the task.
+    pub title: TaskTitle,
+    /// Program and its arguments. A relative program is a file of the release.
+    pub command: Vec<String>,
+    /// Time that the task may take. After that it is killed.
+    pub timeout: Duration,
+}
+
+/// Part of a task that servers without the release need, too.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TaskTitle {
+    /// Name of the task, unique in its release.
+    pub name: TaskName,
+    /// Time of the task.
+    pub when: TaskTime,
+    /// Whether the task runs once on each server, instead of once for the group.
+    #[serde(default, with = "Field::<4>")]
+    #[schemars(with = "bool")]
+    pub each_server: bool,
+}
+
+/// Time of a task in the rollout of its release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum TaskTime {
+    /// Before any server runs the release.
+    Before,
+    /// When all servers run the release.
+    After,
+}
+
+impl fmt::Display for TaskTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
