@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::faults::plan::Item;
 use crate::run::seed::{Failure, Options, run};
+use baton_base::collect::CollectTree as _;
 
 /// Maximum number of runs. Each takes a few seconds.
 const RUNS_MAX: u32 = 80;
@@ -28,7 +29,7 @@ impl Failure {
             story,
             ..
         } = &*self.options;
-        let mut words = vec!["cargo run --release -p baton-netsim --".to_owned()];
+        let mut words = vec!["cargo run --profile simulator -p baton-netsim --".to_owned()];
         match story {
             Some(story) => {
                 words.push(format!("run {} --seed {}", story.file().display(), self.seed))
@@ -98,7 +99,8 @@ fn pass(mut best: Failure, size: usize, left: &mut u32) -> Failure {
 
 /// Returns the failure without `items`, if the same property breaks.
 fn without(failure: &Failure, items: &[Item]) -> Option<Failure> {
-    let without: BTreeSet<Item> = failure.options.without.iter().chain(items).copied().collect();
+    let without: BTreeSet<Item> =
+        failure.options.without.iter().chain(items).copied().collect_set();
     let options = Options { without, loud: false, ..(*failure.options).clone() };
     run(failure.seed, &options).err().filter(|smaller| smaller.property() == failure.property())
 }
@@ -122,7 +124,7 @@ mod tests {
             plan: Vec::new(),
             picture: None,
         };
-        let command = "cargo run --release -p baton-netsim -- replay 17 --hosts 7 --mutant CapIgnored \
+        let command = "cargo run --profile simulator -p baton-netsim -- replay 17 --hosts 7 --mutant CapIgnored \
                        --without 1.2,3.1";
         assert_eq!(failure.replay(), command);
     }

@@ -1,0 +1,30 @@
+//! Lets the linker merge functions with the same machine code, if it can. Many instances of generic functions are alike.
+
+use std::env;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+const FOLD: &str = "-Wl,--icf=all";
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    if links_with(FOLD) == Some(true) {
+        println!("cargo::rustc-link-arg-bins={FOLD}");
+    }
+}
+
+/// Returns whether an empty program links with this argument. LLD knows it, and the GNU linker does not.
+fn links_with(argument: &str) -> Option<bool> {
+    // A linker of its own, as for another processor, may ignore what it does not know, or warn of it.
+    if env::var_os("RUSTC_LINKER").is_some() {
+        return None;
+    }
+    let mut rustc = Command::new(env::var_os("RUSTC")?);
+    rustc.args(["-", "--target", &env::var("TARGET").ok()?, &format!("-Clink-arg={argument}")]);
+    rustc.args(env::var("CARGO_ENCODED_RUSTFLAGS").ok()?.split_terminator('\x1f'));
+    rustc.arg("-o").arg(Path::new(&env::var_os("OUT_DIR")?).join("empty"));
+    let mut running = rustc.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+    running.stdin.take()?.write_all(b"fn main() {}").ok()?;
+    Some(running.wait().ok()?.success())
+}
