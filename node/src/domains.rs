@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId};
 use baton_mesh::membership::Address;
 use baton_protocol::node::{Node, Operation};
@@ -85,7 +86,7 @@ impl Wish {
             reported: state.certificates.get(&me).map(|it| it.report.clone()).unwrap_or_default(),
             others: others
                 .filter_map(|it| Some((*it, fleet.members().get(it)?.addresses.clone())))
-                .collect(),
+                .collect_map(),
         })
     }
 }
@@ -321,10 +322,10 @@ impl Front {
                 )
             }
         });
-        self.proofs = join_all(attempts).await.into_iter().collect();
+        self.proofs = join_all(attempts).await.into_iter().collect_map();
         let addresses = |(node, (.., found)): (&NodeId, &(Instant, Vec<Address>, Vec<IpAddr>))| {
             Some((*node, Some(found).filter(|it| !it.is_empty()).or(known.get(node))?.clone()))
         };
-        self.proofs.iter().filter_map(addresses).collect()
+        self.proofs.iter().filter_map(addresses).collect_map()
     }
 }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
 use baton_mesh::membership::Address;
@@ -217,7 +218,7 @@ impl Keeper {
             })
         });
         self.proofs = futures::stream::iter(attempts).buffer_unordered(PROOFS_MAX).collect().await;
-        self.proofs.iter().filter_map(|(node, (.., ip))| Some((*node, (*ip)?))).collect()
+        self.proofs.iter().filter_map(|(node, (.., ip))| Some((*node, (*ip)?))).collect_map()
     }
 
     /// Returns each reason why the list differs from the group, with its remedy.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_balancer::domains::Grant;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_host::config::Config;
 use baton_host::site::Edition;
@@ -43,5 +44,5 @@ fn groups(config: &Config) -> BTreeSet<GroupName> {
             && baton_host::site::nginx_file(group).exists()
             && Edition::of_site(group) == Edition::First
     });
-    fronts.chain(files.map(|(group, _)| group)).cloned().collect()
+    fronts.chain(files.map(|(group, _)| group)).cloned().collect_set()
 }

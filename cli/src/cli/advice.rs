@@ -1,9 +1,8 @@
 //! Fixes in the reasons of rollouts and refusals. Members of all versions store and send these as text, so the parser of the command
 //! line decodes the commands in them.
 
-use std::collections::BTreeSet;
-
 use baton_api::fix::{Fix, Reader};
+use baton_base::collect::CollectTree as _;
 use clap::Parser as _;
 
 use super::Cli;
@@ -21,9 +20,8 @@ pub fn for_reader(text: &str) -> String {
 
 fn worded(text: &str, reader: &Reader) -> String {
     let (mut result, mut done) = (String::new(), 0);
-    let starts = BTreeSet::from_iter(
-        text.match_indices("baton ").chain(text.match_indices("systemctl start ")),
-    );
+    let starts =
+        text.match_indices("baton ").chain(text.match_indices("systemctl start ")).collect_set();
     let starts = starts.into_iter().map(|(at, _)| text.split_at(at));
     let starts = starts.filter(|(before, _)| {
         [": ", "(", "`", "run ", "see ", "or "].iter().any(|lead| before.ends_with(lead))

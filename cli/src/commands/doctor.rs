@@ -28,7 +28,7 @@ async fn examine_from(laptop: &Laptop) -> Result<Examination, Failed> {
     let ended = server
         .run(&format!("exec {}", Relay::new(["doctor", "--output=json"]).line()), Input::Nothing)?;
     let mut report: Examination =
-        serde_json::from_str(&ended.stdout).map_err(|_| ended.failure(&server.host))?;
+        serde_json::from_slice(ended.stdout.as_bytes()).map_err(|_| ended.failure(&server.host))?;
     let pages = Vec::from_iter(
         report
             .sites

@@ -9,6 +9,7 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::{SettingsRequest, VariableView};
 use baton_api::view::local_time;
 use baton_backup::archive::Archive;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::limits::VARIABLE_BYTES_MAX;
 use baton_files::access;
@@ -165,7 +166,7 @@ impl NewValues {
         reach: Option<Reach>,
     ) -> Result<SettingsRequest, Failed> {
         let variables =
-            values.into_iter().map(|(name, value)| (name, Some(Secret(value)))).collect();
+            values.into_iter().map(|(name, value)| (name, Some(Secret(value)))).collect_map();
         // The daemon checks this, too, but would not even read a request of megabytes.
         check_size(&BTreeMap::new(), &variables)
             .map_err(|why| Failed::refused(format!("{why}. Nothing was changed")))?;
@@ -215,7 +216,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             for name in names.iter().filter(|name| !known.iter().any(|it| it.name == **name)) {
                 tell_line(&format!("warning: {group} has no variable {name}"));
             }
-            let variables = names.into_iter().map(|name| (name, None)).collect();
+            let variables = names.into_iter().map(|name| (name, None)).collect_map();
             activation
                 .change(shared, &group, SettingsRequest { variables, ..Default::default() })
                 .await

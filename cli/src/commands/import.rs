@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_backup::archive::Archive;
 use baton_backup::import::{self, Offer};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 use baton_files::access::{self, Access};
 use baton_host::daemon;
@@ -108,7 +109,11 @@ fn confirm(offers: &[Offer], named: &[String]) -> Result<BTreeSet<ReleaseId>, Fa
         }
         let question =
             |it: &Offer| format!("Sign {} ({}) of {} anew?", it.name, it.id.short(), it.signer);
-        return Ok(offers.iter().filter(|it| is_affirmed(&question(it))).map(|it| it.id).collect());
+        return Ok(offers
+            .iter()
+            .filter(|it| is_affirmed(&question(it)))
+            .map(|it| it.id)
+            .collect_set());
     }
     chosen(offers, named).map_err(|why| Failed::refused(format!("{why}; nothing was changed")))
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{CredentialView, local_time};
 use baton_api::wall_clock::since_1970;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyName, MeshId, ServiceName};
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
@@ -120,9 +121,9 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             ];
             let permissions = match deployments.is_empty() {
                 true => BTreeSet::new(),
-                false => permissions(shared, named.into_iter().flatten().collect()).await?,
+                false => permissions(shared, named.into_iter().flatten().collect_set()).await?,
             };
-            warn_of_unknown_groups(shared, deployments.iter().chain(&groups).collect()).await?;
+            warn_of_unknown_groups(shared, deployments.iter().chain(&groups).collect_set()).await?;
             let rights = Rights {
                 services: scope(services, all_services),
                 deployments: scope(deployments, false),
@@ -138,7 +139,7 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
 }
 
 fn scope<T: Ord>(names: Vec<T>, all: bool) -> Scope<T> {
-    if all { Scope::All } else { Scope::Only(names.into_iter().collect()) }
+    if all { Scope::All } else { Scope::Only(names.into_iter().collect_set()) }
 }
 
 /// Warns of each group that the mesh lacks. That is no error, because a key may be made before its group.

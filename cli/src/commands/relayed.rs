@@ -48,8 +48,9 @@ pub fn receive() -> Outcome {
 
 /// `baton setup-step`: takes the step in standard input, and prints its result.
 pub async fn setup_step(shared: &Shared) -> Outcome {
-    let step: Step = serde_json::from_reader(io::stdin().lock().take(STEP_BYTES_MAX))
-        .map_err(Failed::refused)?;
+    let mut json = Vec::new();
+    io::stdin().lock().take(STEP_BYTES_MAX).read_to_end(&mut json).map_err(Failed::refused)?;
+    let step: Step = serde_json::from_slice(&json).map_err(Failed::refused)?;
     print_line(&step.take(shared).await?.to_string());
     Ok(Exit::Done)
 }

@@ -432,7 +432,7 @@ fn output(mut command: Command) -> std::io::Result<Output> {
 
 /// Returns the reason for the result of a rollout, from the last line of `baton deploy -o json`.
 fn reason(log: &str) -> Option<String> {
-    serde_json::from_str::<RolloutView>(log.lines().last()?).ok()?.reason
+    serde_json::from_slice::<RolloutView>(log.lines().last()?.as_bytes()).ok()?.reason
 }
 
 /// Waits until all nodes have all of version 2, and returns how long that took.
@@ -447,7 +447,7 @@ async fn staged(nodes: Vec<Node>, begun: Instant) -> Option<Duration> {
 
 /// Returns the number of members of the group `web`, from the JSON output of `baton group list`.
 fn count_nodes(text: &str) -> Option<usize> {
-    let groups: Vec<GroupView> = serde_json::from_str(text).ok()?;
+    let groups: Vec<GroupView> = serde_json::from_slice(text.as_bytes()).ok()?;
     groups.iter().find(|group| group.name == "web").map(|web| web.members)
 }
 

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 
 use baton_api::exit::Failed;
 use baton_api::fix::{Reader, Route};
+use baton_base::collect::CollectTree as _;
 use projects::Project;
 
 use crate::options::shared::Shared;
@@ -152,7 +153,7 @@ impl Laptop {
             )
         });
         Reader {
-            servers: routes.collect(),
+            servers: routes.collect_map(),
             options: if self.is_named {
                 through(&self.project.hosts().join(","))
             } else {

@@ -1,6 +1,7 @@
 //! Options `--behind` and `--front-port`.
 
 use baton_api::exit::Failed;
+use baton_base::collect::CollectTree as _;
 use baton_rollout::behind::{Behind, HEALTH_PATH, Network};
 use baton_rollout::fleet::document::FRONT_PORT;
 use baton_rollout::fleet::document::values::Spelled as _;
@@ -35,7 +36,7 @@ impl BehindOptions {
     pub fn applied_to(&self, before: Option<&Behind>) -> Result<Option<Behind>, Failed> {
         let networks = match before {
             _ if self.behind == [Typed(None)] => return Ok(None),
-            _ if !self.behind.is_empty() => self.behind.iter().filter_map(|it| it.0).collect(),
+            _ if !self.behind.is_empty() => self.behind.iter().filter_map(|it| it.0).collect_set(),
             Some(before) => before.networks.clone(),
             None if self.front_port.is_some() => {
                 return Err(Failed::refused("--front-port needs --behind"));

@@ -15,7 +15,7 @@ pub fn read(file: &Path) -> Result<Document, Failed> {
     let read = text.map_err(|error| error.to_string()).and_then(|text| {
         match text.trim_start_matches('\u{feff}') {
             json if json.trim_start().starts_with('{') => {
-                serde_json::from_str(json).map_err(|error| error.to_string())
+                serde_json::from_slice(json.as_bytes()).map_err(|error| error.to_string())
             }
             toml => Document::from_toml(toml),
         }

@@ -1,12 +1,12 @@
 //! Files of an installed baton.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::fs::Permissions;
 use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_files::access::{self, Access};
 use clap_complete::Shell;
 use flate2::Compression;
@@ -149,7 +149,7 @@ impl Contents {
             archive.append(&header, bytes)
         };
         let parents = files.iter().flat_map(|it| Path::new(it.path.as_ref()).ancestors().skip(1));
-        for directory in BTreeSet::from_iter(parents.filter(|it| *it != Path::new(""))) {
+        for directory in parents.filter(|it| *it != Path::new("")).collect_set() {
             append(&directory.join(""), tar::EntryType::Directory, 0o755, &[])?;
         }
         for file in files {

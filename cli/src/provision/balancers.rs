@@ -7,6 +7,7 @@ use baton_api::caller::person;
 use baton_api::exit::Failed;
 use baton_api::settings::{BalancerSetup, DefinitionRequest};
 use baton_api::view::{CertificateView, GroupView, NodeView};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_rollout::released_text;
 
@@ -114,7 +115,7 @@ pub fn missing(view: &GroupView, named: &BTreeSet<NodeName>) -> BTreeSet<NodeNam
             view.watchers.iter().chain(&view.front.off).all(|known| known != name.as_str())
         })
         .cloned()
-        .collect()
+        .collect_set()
 }
 
 /// Describes the certificates of one domain.

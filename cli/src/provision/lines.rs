@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_api::exit::Failed;
 use baton_api::health::LocalSetup;
 use baton_api::view::Status;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::level::Level;
 use baton_provision::preparation::lines::shown;
@@ -195,5 +196,5 @@ pub fn is_silent(status: &Status, server: &str) -> bool {
 pub async fn local_setups(mesh: &Mesh, status: &Status) -> BTreeMap<String, LocalSetup> {
     // An older baton knows none.
     let fresh: BTreeMap<_, _> = mesh.take(Step::LocalSetups).await.unwrap_or_default();
-    status.local_setups.clone().into_iter().chain(fresh).collect()
+    status.local_setups.clone().into_iter().chain(fresh).collect_map()
 }

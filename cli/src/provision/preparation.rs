@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use baton_api::document::DocumentView;
 use baton_api::exit::{Exit, Failed};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_provision::preparation::model::Model;
 use baton_provision::preparation::{Request, Shown};
@@ -58,7 +59,7 @@ impl Yes {
             is_given: self.yes,
             has_question: false,
             seen: BTreeSet::new(),
-            lines: hashes.collect(),
+            lines: hashes.collect_set(),
             basis: None,
         }
     }
@@ -242,7 +243,7 @@ impl Agreement {
         self.seen.extend(
             plans.iter().flat_map(|(_, plan)| plan.changes.iter().chain(&plan.notes)).cloned(),
         );
-        let hashes = BTreeSet::from_iter(plans.iter().flat_map(|(_, plan)| plan.lines.clone()));
+        let hashes = plans.iter().flat_map(|(_, plan)| plan.lines.clone()).collect_set();
         let accept = (!hashes.is_subset(&self.lines))
             .then(|| format!(" --accept-lines {}", Vec::from_iter(hashes.clone()).join(",")));
         if let Some(accept) = accept.as_ref().filter(|_| self.is_given) {

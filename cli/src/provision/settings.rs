@@ -1,6 +1,5 @@
 //! Parts of the commands that change the settings of a group: the rollout of a change, and the wait for new servers.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use baton_api::caller::person;
@@ -8,6 +7,7 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::{SettingsChanged, SettingsRequest};
 use baton_api::text::overriding;
 use baton_api::view::{GroupView, Outlook, ServiceState, named};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_deploy::plan::planned;
 use baton_deploy::wait::wait;
@@ -227,7 +227,7 @@ pub async fn await_joined(
     servers: &[NodeName],
 ) -> Result<(), Failed> {
     let (client, until) = (shared.client(), Instant::now() + JOINED_WITHIN);
-    let mut missing = BTreeSet::from_iter(servers.iter().map(NodeName::to_string));
+    let mut missing = servers.iter().map(NodeName::to_string).collect_set();
     loop {
         for node in client.nodes().await.unwrap_or_default() {
             if node.groups.iter().any(|it| it == group.as_str()) {

@@ -70,7 +70,8 @@ impl Mesh {
     pub async fn take<T: DeserializeOwned>(&self, step: Step) -> Result<T, Failed> {
         match self {
             Self::Here(shared) => {
-                serde_json::from_value(step.take(shared).await?).map_err(Failed::error)
+                serde_json::from_slice(step.take(shared).await?.to_string().as_bytes())
+                    .map_err(Failed::error)
             }
             Self::There(server)
                 if matches!(step, Step::Plan(_) | Step::Prepare { .. } | Step::Undo(_)) =>

@@ -153,7 +153,8 @@ impl Remote {
         if !ended.succeeded {
             return Err(ended.failure(&self.host));
         }
-        let answer = serde_json::from_str(&ended.stdout);
+        // `baton-api` has compiled the decoders for bytes already. Those for text would be a second copy of each.
+        let answer = serde_json::from_slice(ended.stdout.as_bytes());
         answer.map_err(|error| {
             Failed::error(format!("{}: the answer of its baton cannot be read: {error}", self.host))
         })

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use baton_api::view::{RolloutNode, RolloutState, RolloutView, named, span};
+use baton_base::collect::CollectTree as _;
 use baton_rollout::fleet::switch::SwitchStep;
 
 /// Lines about turns in one pass over a large group.
@@ -34,7 +35,7 @@ impl Turns {
         if std::mem::replace(&mut self.goal, goal.clone()) != goal {
             // On the way back, those have never left.
             self.told =
-                arrived.iter().filter(|_| view.back).map(|node| node.name.clone()).collect();
+                arrived.iter().filter(|_| view.back).map(|node| node.name.clone()).collect_set();
         }
         // The log only says that a server was ready once. Without a condition, the leader has not answered.
         let is_ready = |node: &RolloutNode| {

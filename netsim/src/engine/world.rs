@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{LogIndex, NodeId, NodeName, ReleaseId};
 use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
@@ -296,7 +297,7 @@ impl World {
     fn note_ways(&mut self) {
         let all = 0..self.hosts.len();
         let ways = all.clone().flat_map(|from| all.clone().map(move |to| (from, to)));
-        let blocked = ways.filter(|(from, to)| self.net.is_blocked(*from, *to)).collect();
+        let blocked = ways.filter(|(from, to)| self.net.is_blocked(*from, *to)).collect_set();
         self.judge.ways(blocked);
     }
 

@@ -1,8 +1,8 @@
 //! Applies faults to the world.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::disk::Key;
 use baton_base::id::NodeName;
 use baton_base::level::Level;
@@ -415,8 +415,7 @@ impl World {
     fn rot(&mut self, host: Host, count: usize) -> bool {
         let others =
             (0..self.hosts.len()).filter(|other| *other != host && !self.hosts[*other].lost);
-        let elsewhere: BTreeSet<_> =
-            others.flat_map(|other| self.hosts[other].store.sealed()).collect();
+        let elsewhere = others.flat_map(|other| self.hosts[other].store.sealed()).collect_set();
         let machine = &mut self.hosts[host];
         self.touched.extend(machine.store.sealed());
         machine.store.rot(&mut self.rng, count, &elsewhere) && !machine.lost

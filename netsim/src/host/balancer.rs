@@ -5,6 +5,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use baton_protocol::node::Input;
@@ -273,7 +274,7 @@ impl Balancer {
                 .get(*host)
                 .map(|machine| (slot.of(&machine.config.name), server.seen(now, &self.traits)))
         };
-        BalancerStatus::Seen(self.servers.iter().filter_map(named).collect())
+        BalancerStatus::Seen(self.servers.iter().filter_map(named).collect_map())
     }
 
     /// Chooses the server for the next request.

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 use baton_mesh::membership::Address;
@@ -208,7 +209,7 @@ impl World {
     fn voters(&self) -> Voters {
         let newest = self.judge.newest();
         let hosts = newest.voters().all().filter_map(|(_, it)| Some((it, *self.names.get(&it)?)));
-        Voters { as_of: newest.applied(), hosts: hosts.collect() }
+        Voters { as_of: newest.applied(), hosts: hosts.collect_map() }
     }
 
     /// Gives a node a new token if all voters that it knows are gone, as it could not find its mesh otherwise.

@@ -1,8 +1,8 @@
 //! Visits of the real site, as the daemon beside a balancer with routes makes them.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_protocol::node::Input;
 use baton_rollout::agent::visit::real_site::{Side, SiteOrder, SiteVisit};
 use baton_rollout::agent::visit::{Answer, Site, Tour};
@@ -62,7 +62,7 @@ impl World {
         });
         let visit = Box::new(SiteVisit {
             id: order.id,
-            tours: BTreeMap::from_iter(tours).into_iter().collect(),
+            tours: tours.collect_map().into_iter().collect(),
             ..SiteVisit::default()
         });
         let (delay, daemon_run) = (self.within(VISIT_WITHIN), self.hosts[visitor].daemon_run);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{ChunkHash, NodeId, ReleaseId};
 use baton_base::rng::Rng;
 use baton_mesh::chunk::ChunkRef;
@@ -77,7 +78,7 @@ pub(crate) struct Store {
 impl Store {
     /// Stores a whole release, as `baton seed` does.
     pub(crate) fn seed(&mut self, made: &Made) -> StoreEvent {
-        let count = |chunks: &[ChunkRef]| (0..chunks.len() as u32).collect();
+        let count = |chunks: &[ChunkRef]| (0..chunks.len() as u32).collect_set();
         let kept = Kept {
             manifest: count(&made.manifest),
             content: count(&made.contents.chunks),
@@ -92,7 +93,7 @@ impl Store {
 
     /// Stores a portion that this host has read.
     pub(crate) fn cut(&mut self, id: ReleaseId, portion: &Portion) {
-        self.portions.insert(id, (portion.clone(), (0..portion.chunks.len() as u32).collect()));
+        self.portions.insert(id, (portion.clone(), (0..portion.chunks.len() as u32).collect_set()));
     }
 
     /// Returns the portions that other nodes than `own` have offered.
@@ -273,7 +274,7 @@ impl Store {
             .portions
             .values()
             .flat_map(|(it, here)| here.iter().map(|at| it.chunks[*at as usize].hash));
-        sound.chain(early).collect()
+        sound.chain(early).collect_set()
     }
 
     fn seal(&mut self, catalog: &Catalog, release: ReleaseId) -> StoreEvent {

@@ -5,6 +5,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 use baton_rollout::fleet::permit::PermitKind;
@@ -42,7 +43,7 @@ pub(super) fn check(
     let long = |since: &Instant| now.since(*since) > KNOWN_AFTER;
     let down = judge.counted_since.iter().filter(|(_, since)| long(since)).map(|(node, _)| *node);
     let down = down.filter(|node| judge.down_since.get(node).is_some_and(long));
-    let mut out: BTreeSet<NodeId> = down.collect();
+    let mut out: BTreeSet<NodeId> = down.collect_set();
     super::zones::check(judge, hosts, (machine, permit), &out)?;
     out.insert(machine.config.node);
     let limit = judge.limit_of_late(now, KNOWN_AFTER);

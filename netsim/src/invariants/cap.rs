@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_rollout::fleet::Fleet;
 use baton_rollout::fleet::group::Standing;
@@ -33,7 +34,7 @@ pub(super) fn takes_place(fleet: &Fleet, permit: &Permit) -> bool {
 
 /// Checks that no permit for maintenance was granted while it would leave the voters no majority.
 pub(super) fn voters_stay(before: &Fleet, after: &Fleet) -> Result<(), String> {
-    let voters: BTreeSet<_> = after.voters().voters.values().collect();
+    let voters = after.voters().voters.values().collect_set();
     let away = |fleet: &Fleet| {
         let permits = fleet.permits().values().filter(|permit| permit.maintenance().is_some());
         permits.filter(|permit| voters.contains(&permit.node)).count()

@@ -9,6 +9,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::limits::EVIDENCE_AGE_MAX;
 use baton_base::time::Instant;
@@ -40,7 +41,7 @@ pub(super) fn check(
     let holders = |counts: &dyn Fn(&Permit) -> bool| {
         let open = fleet.permits().values().filter(|permit| counts(permit));
         let open = open.filter(|permit| takes_place(fleet, permit));
-        open.map(|permit| permit.node).collect()
+        open.map(|permit| permit.node).collect_set()
     };
     for permit in fleet.permits().values().filter(|it| super::site::is_for_service(it)) {
         let old = before.permits().get(&permit.id);
@@ -119,7 +120,7 @@ pub(super) fn unproven(
         };
         hosts.get(other).map(|machine| machine.config.node)
     });
-    silent.chain(cut_off).filter(|node| judge.counted_at(*node, now)).collect()
+    silent.chain(cut_off).filter(|node| judge.counted_at(*node, now)).collect_set()
 }
 
 /// Checks that the holder's service was down when a repair was granted or begun.

@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
@@ -73,7 +74,7 @@ impl Judge {
             self.limits.push((now, limit));
         }
         let group = self.newest.groups().get(&group());
-        let counted: BTreeSet<_> = group.into_iter().flat_map(|it| it.counted()).collect();
+        let counted = group.into_iter().flat_map(|it| it.counted()).collect_set();
         self.counted_since.retain(|node, _| counted.contains(node));
         for node in counted {
             self.counted_since.entry(node).or_insert(now);

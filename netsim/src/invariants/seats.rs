@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, Term, VoterId};
 use baton_mesh::consensus::VoterRole;
 use baton_protocol::node::Node;
@@ -41,7 +42,7 @@ impl Seats {
                 return Err(format!("voters: the id {voter} of one node is given to another"));
             }
         }
-        let seated: BTreeSet<_> = fleet.voters().all().map(|(voter, _)| voter).collect();
+        let seated = fleet.voters().all().map(|(voter, _)| voter).collect_set();
         self.gone.extend(self.seated.difference(&seated));
         if let Some(voter) = seated.intersection(&self.gone).next() {
             return Err(format!("voters: the id {voter} has left the voters and is back"));

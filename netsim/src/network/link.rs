@@ -1,8 +1,9 @@
 //! Network: connections that deliver frames in order or not at all, their delay, and partitions.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 
@@ -153,7 +154,7 @@ impl Net {
         for way in ways {
             *self.blocked.entry(*way).or_default() += 1;
         }
-        let touched: BTreeSet<_> = ways.iter().map(|(a, b)| ends(*a, *b)).collect();
+        let touched = ways.iter().map(|(a, b)| ends(*a, *b)).collect_set();
         touched.into_iter().filter_map(|(a, b)| self.between(a, b)).collect()
     }
 

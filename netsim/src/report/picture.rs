@@ -4,6 +4,7 @@ use core::fmt::Write as _;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 
 use crate::report::timeline::{Daemon, Held, Span, Stand, Timeline};
@@ -35,7 +36,7 @@ fn colours(timeline: &Timeline) -> BTreeMap<ReleaseId, &'static str> {
     let mut first: Vec<_> =
         timeline.spread.iter().map(|(id, steps)| (steps.first(), *id)).collect();
     first.sort();
-    first.into_iter().map(|(_, id)| id).zip(RELEASES.into_iter().cycle()).collect()
+    first.into_iter().map(|(_, id)| id).zip(RELEASES.into_iter().cycle()).collect_map()
 }
 
 struct Picture<'a> {

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_protocol::node::Operation;
 use baton_rollout::fleet::document::Document;
@@ -32,7 +33,7 @@ impl Director {
                 document.servers.pop_last();
             } else {
                 (document.servers, document.port) =
-                    (all.into_iter().collect(), next(document.port, 10_000));
+                    (all.into_iter().collect_set(), next(document.port, 10_000));
                 document.second_port =
                     next(document.second_port, 20_000).filter(|_| self.options.two_slots);
             }
@@ -62,7 +63,7 @@ impl Director {
         let edits = fleet.groups().get(&group()).map(|group| &group.settings.edits);
         if edits.is_some_and(|edits| !edits.leaving.is_empty() || !edits.dismissed.is_empty()) {
             let document = Document {
-                servers: self.server_names(world).into_iter().collect(),
+                servers: self.server_names(world).into_iter().collect_set(),
                 ..fleet.document(&group())
             };
             self.order(world, &document);

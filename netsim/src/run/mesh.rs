@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{
     BootId, ChunkHash, GateName, GroupName, LogIndex, MeshId, MeshName, NodeId, Sequence, Version,
 };
@@ -190,11 +191,11 @@ impl Mesh {
                 )]
                 .into_iter()
                 .chain(shape.has_site.then(|| (site(), Ports::default())))
-                .collect()
+                .collect_map()
             },
             watches: if shape.watches(host) { vec![group()] } else { Vec::new() },
             gates: [gate()].into(),
-            hooks: shape.hooks.then(group).into_iter().collect(),
+            hooks: shape.hooks.then(group).into_iter().collect_set(),
             persist: BTreeMap::new(),
             fixed_ports: BTreeMap::new(),
             seed: rng.next_u64(),

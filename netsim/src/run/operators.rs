@@ -4,6 +4,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, NodeName, ReleaseId, RolloutId};
 use baton_protocol::node::Operation;
 use baton_rollout::fleet::command::{Direction, Order};
@@ -160,8 +161,8 @@ impl Director {
         let stores = world.alive().into_iter().map(|host| &world.hosts[host].store);
         let (waiting, whole): (Vec<_>, Vec<_>) =
             stores.map(|store| (store.unsealed(), store.sound())).unzip();
-        let whole: BTreeSet<ReleaseId> = whole.into_iter().flatten().collect();
-        let waiting: BTreeSet<ReleaseId> = waiting.into_iter().flatten().collect();
+        let whole: BTreeSet<ReleaseId> = whole.into_iter().flatten().collect_set();
+        let waiting: BTreeSet<ReleaseId> = waiting.into_iter().flatten().collect_set();
         let lost = waiting.difference(&whole).filter(|it| world.touched.contains(it));
         for release in lost.copied().collect::<Vec<_>>() {
             if let Some(made) = world.catalog.get(&release).cloned() {

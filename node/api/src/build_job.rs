@@ -3,7 +3,6 @@
 use baton_base::id::{ChunkHash, NodeId, ServiceName, Version};
 use baton_mesh::signed_header::SignedHeader;
 use data_encoding::BASE64;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Failed;
@@ -15,7 +14,8 @@ pub type JobId = u64;
 pub const OFFERED_MAX: usize = 1024;
 
 /// Server that builds for a group.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct BuilderView {
     /// Id of the server.
     pub id: NodeId,
@@ -26,7 +26,8 @@ pub struct BuilderView {
 }
 
 /// Signed call to the server that builds, or its answer. The content is only for baton itself.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct BuildMessage {
     /// Content, in Base64.
     frame: String,

@@ -1,13 +1,13 @@
 //! Request and answer about the document of a group.
 
 use baton_rollout::fleet::document::Document;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::settings::SettingsView;
 
 /// Present document of a group.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct DocumentView {
     /// Whether the group exists. Otherwise the document has the defaults.
     pub exists: bool,
@@ -18,7 +18,8 @@ pub struct DocumentView {
 }
 
 /// Request to replace the document of a group. It prepares no server, and restarts none.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct DocumentRequest {
     /// New settings.
     pub document: Document,

@@ -4,7 +4,6 @@ use baton_base::codec;
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use data_encoding::BASE64;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::view::{self, AuditView, GroupView, NodeView, PastRollout, ReleaseView};
@@ -14,7 +13,8 @@ use crate::wall_clock::since_1970;
 pub const VERSION: u32 = 1;
 
 /// Mesh at one moment, as a daemon hands it out for an archive.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Export {
     /// Description for people and their tools.
     pub index: Index,
@@ -25,7 +25,8 @@ pub struct Export {
 }
 
 /// Description of the mesh in an archive.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Index {
     /// Version of the archive's layout.
     pub archive_version: u32,

@@ -4,7 +4,6 @@ use std::fmt::{self, Display};
 
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text::shorten;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fix::{Fix, Reader};
@@ -14,7 +13,8 @@ use crate::view::{first_line, named};
 const MERGED_FROM: usize = 3;
 
 /// Problem that needs a person.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Finding {
     /// Kind of the problem.
     pub kind: FindingKind,
@@ -37,9 +37,8 @@ pub struct Finding {
 }
 
 /// Urgency of a problem.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
     /// Users are affected, or nothing could be rolled back.
@@ -62,7 +61,8 @@ pub enum Announcement {
 macro_rules! kinds {
     ($($(#[$attribute:meta])* $name:ident => $check:literal, $severity:ident, $announcement:ident;)*) => {
         /// Kind of a problem.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
         #[serde(rename_all = "kebab-case")]
         pub enum FindingKind { $($(#[$attribute])* $name),* }
 

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use baton_base::id::GroupName;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Self-checks of all nodes that were asked.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct MeshHealth {
     /// Results.
     pub nodes: Vec<NodeHealth>,
@@ -17,7 +17,8 @@ pub struct MeshHealth {
 }
 
 /// Self-check of one node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct NodeHealth {
     /// Name of the node.
     pub node: String,
@@ -100,7 +101,8 @@ pub struct NodeHealth {
 }
 
 /// File that the scrub has found different from its release.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct DifferingFile {
     /// Path on the server.
     pub path: String,
@@ -109,7 +111,8 @@ pub struct DifferingFile {
 }
 
 /// Setup that only the disk of one server has.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LocalSetup {
     /// Names of its destinations for notifications.
@@ -123,7 +126,8 @@ pub struct LocalSetup {
 }
 
 /// File system of a server.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Disk {
     /// Mount point.
     pub path: String,
@@ -140,7 +144,8 @@ pub struct Disk {
 }
 
 /// Line of a file with variables that the service does not get as it is written.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct VariablesProblem {
     /// Consequence.
     pub gravity: Gravity,
@@ -149,9 +154,8 @@ pub struct VariablesProblem {
 }
 
 /// Consequence of a problem with variables, the worst first.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Gravity {
     /// The service cannot start.
@@ -163,7 +167,8 @@ pub enum Gravity {
 }
 
 /// Service that is not ready.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ServiceProblem {
     /// Group of the service.
     pub group: String,
@@ -177,7 +182,8 @@ pub struct ServiceProblem {
 }
 
 /// Problem of a load balancer with a group.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct BalancerProblem {
     /// Name of the group.
     pub group: String,
@@ -189,7 +195,8 @@ pub struct BalancerProblem {
 }
 
 /// Line in the configuration of a load balancer that works against baton.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct BalancerRemark {
     /// Name of the group.
     pub group: String,
@@ -202,7 +209,8 @@ pub struct BalancerRemark {
 }
 
 /// Mistake in the configuration of a load balancer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum BalancerFault {
     /// The backend cannot be read.
@@ -248,7 +256,8 @@ pub enum BalancerFault {
 }
 
 /// Member that accepts no new connection.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Unreachable {
     /// Name of the member.
     pub node: String,
@@ -259,7 +268,8 @@ pub struct Unreachable {
 }
 
 /// Reason why a connection was not accepted. The first ones say more about the other machine.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum DialFailure {
     /// The machine answers that nothing listens on the port.
@@ -271,7 +281,8 @@ pub enum DialFailure {
 }
 
 /// State of `baton follow` for one group on one server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct FollowerState {
     /// Group that gets the deployments.
     pub group: GroupName,
@@ -290,7 +301,8 @@ pub struct FollowerState {
 }
 
 /// Follower whose server has left the mesh, so that no other one deploys its group.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct LostFollower {
     /// Name of that server.
     pub server: String,

@@ -5,13 +5,11 @@ use std::net::SocketAddr;
 
 use baton_base::time::UnixTime;
 use baton_rollout::monitor::event::Event;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Number of an event on one node. Later events have higher ones.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct EventId(pub u64);
 
@@ -29,7 +27,8 @@ impl fmt::Display for EventId {
 }
 
 /// Event with its number on this node.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct NumberedEvent {
     /// Number of the event.
     pub id: EventId,
@@ -39,7 +38,8 @@ pub struct NumberedEvent {
 }
 
 /// Result of a test of one destination.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Trial {
     /// Name of the destination.
     pub destination: String,
@@ -48,7 +48,8 @@ pub struct Trial {
 }
 
 /// Link that signs a person in.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Link {
     /// Address on which the node serves the page.
     pub address: SocketAddr,

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_base::id::NodeName;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::view::Plan;
 
 /// Things that a release needs of each server.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Demands {
     /// Processor for which its programs are built, such as `amd64`.
@@ -25,9 +25,8 @@ pub struct Demands {
 }
 
 /// Degree to which a release needs something.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Need {
     /// The release may find it elsewhere, or do without it.
@@ -37,7 +36,8 @@ pub enum Need {
 }
 
 /// Request to ask servers for the needs of a release.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct NeedsRequest {
     /// Servers to ask. They need not be in the group.
     pub servers: Vec<NodeName>,
@@ -46,7 +46,8 @@ pub struct NeedsRequest {
 }
 
 /// Answers of the servers. One that is silent, or has an older baton, says nothing.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Lacking {
     /// Things that a server certainly lacks, with the command that installs them, by the name of that server.
     pub missing: BTreeMap<String, String>,

@@ -1,10 +1,10 @@
 //! Output of a service on one server, page by page.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Query for lines of a service. Without `before` and `after`, it is for the last ones.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct OutputQuery {
     /// Most lines to return; by default 50.
     pub lines: Option<u32>,
@@ -19,7 +19,8 @@ pub struct OutputQuery {
 }
 
 /// Lines of a service, with the places at which the neighboring pages begin.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct OutputPage {
     /// Lines, the oldest first.
     pub lines: Vec<OutputLine>,
@@ -32,7 +33,8 @@ pub struct OutputPage {
 }
 
 /// Line of a service.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct OutputLine {
     /// Microseconds since 1970. A server without systemd knows no times.
     pub time_micros: Option<u64>,

@@ -11,28 +11,30 @@ use baton_release::origin::Origin;
 use baton_rollout::fleet::command::{Direction, Order};
 use baton_rollout::fleet::maintenance::{MaintenanceKind, WorkState};
 use baton_rollout::fleet::policy::PolicyChange;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::first_forms;
 use super::monitoring::EventId;
 
 /// Request without parameters of its own.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ByPerson {
     /// Person who acts.
     pub person: String,
 }
 
 /// Request to fetch a release to this node. The node keeps it for a minute after the last such request.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct FetchRequest {
     /// `SERVICE@VERSION`, a version that only one service has, or the id.
     pub release: String,
 }
 
 /// Request to restart the services of a group.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct RestartRequest {
     /// Only node to restart; without it, the whole group is.
     #[serde(default)]
@@ -42,7 +44,8 @@ pub struct RestartRequest {
 }
 
 /// Request to roll out a release.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct DeployRequest {
     /// Group to update.
     pub group: GroupName,
@@ -66,7 +69,8 @@ pub struct DeployRequest {
 }
 
 /// Request to preview a rollout. Changes nothing.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct PlanRequest {
     /// Group to update.
     pub group: GroupName,
@@ -85,7 +89,8 @@ pub struct PlanRequest {
 }
 
 /// Request to make a release of a directory, or to read a release file.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SeedRequest {
     /// Path on this machine.
     #[serde(alias = "directory")]
@@ -108,7 +113,8 @@ pub struct SeedRequest {
 }
 
 /// Request to announce the credential of a key.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct CredentialRequest {
     /// Credential that the root key has signed.
     pub credential: SignedCredential,
@@ -117,7 +123,8 @@ pub struct CredentialRequest {
 }
 
 /// Request to announce a join token.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct TokenRequest {
     /// Grant that the root key has signed.
     pub grant: SignedGrant,
@@ -126,7 +133,8 @@ pub struct TokenRequest {
 }
 
 /// Request to let a server take part in more groups.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct RightsRequest {
     /// Additional rights.
     pub rights: ServerRights,
@@ -135,7 +143,8 @@ pub struct RightsRequest {
 }
 
 /// Request to go on as the only voter, after the majority of the voters was lost.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct TakeoverRequest {
     /// Takeover that the root key has signed.
     pub takeover: SignedTakeover,
@@ -147,7 +156,8 @@ pub struct TakeoverRequest {
 }
 
 /// Request to steer the rollout of a group.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct OrderRequest {
     /// Order to carry out.
     pub order: Order,
@@ -156,7 +166,8 @@ pub struct OrderRequest {
 }
 
 /// Request to set the limits of the rollback under way.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct LimitsRequest {
     /// Number of servers that may go back at once, instead of the group's cap.
     pub max_unavailable: Option<u32>,
@@ -168,7 +179,8 @@ pub struct LimitsRequest {
 }
 
 /// Request to give one of the orders that the view of a rollout offers.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ActionRequest {
     /// Order to carry out.
     pub order: Order,
@@ -180,7 +192,8 @@ pub struct ActionRequest {
 }
 
 /// Request to settle a task that has failed or was interrupted.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct TaskRequest {
     /// `true` if the work of the task is done, `false` if the task is to run again.
     pub is_done: bool,
@@ -189,7 +202,8 @@ pub struct TaskRequest {
 }
 
 /// Request to close a permit whose holder cannot close it.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct OverrideRequest {
     /// Statement that the holder is powered off, or removed from the balancer.
     pub fenced: bool,
@@ -200,7 +214,8 @@ pub struct OverrideRequest {
 }
 
 /// Request to take a server out of service for maintenance.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct MaintenanceRequest {
     /// Server to take out of service; without it, the one that is asked.
     #[serde(default)]
@@ -218,7 +233,8 @@ pub struct MaintenanceRequest {
 }
 
 /// Report about the work on a server.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct WorkReport {
     /// Server of the maintenance; without it, the one that is asked.
     #[serde(default)]
@@ -233,7 +249,8 @@ pub struct WorkReport {
 }
 
 /// Request to exclude a node from a group's count, or to include it again.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct QuarantineRequest {
     /// Group of the node.
     pub group: GroupName,
@@ -244,7 +261,8 @@ pub struct QuarantineRequest {
 }
 
 /// Request to change the policy of a group.
-#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct GroupRequest {
     /// Settings to change. Those that are left out stay as they are.
@@ -255,7 +273,8 @@ pub struct GroupRequest {
 }
 
 /// Answer to a request that was carried out.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Accepted {
     /// Id of the rollout that the request has started or steered, if any.
     pub rollout: Option<String>,
@@ -268,28 +287,32 @@ pub struct Accepted {
 }
 
 /// Query that chooses a rollout of a group.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Which {
     /// Id of the rollout. Without it the latest one is meant.
     pub id: Option<String>,
 }
 
 /// Query for the log of a service.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Lines {
     /// Number of lines; by default 50.
     pub lines: Option<u32>,
 }
 
 /// Query that chooses events.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct After {
     /// Id of the last event that the client has. With 0, it gets all that the node has kept.
     pub after: Option<EventId>,
 }
 
 /// Request to begin or end the maintenance of a group, or its freeze.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SuspensionRequest {
     /// Kind of the suspension.
     pub kind: baton_rollout::fleet::suspension::SuspensionKind,

@@ -10,6 +10,8 @@ use baton_mesh::trust::certificate::Certificate;
 use baton_rollout::fleet::document::preview::Preview;
 use baton_rollout::fleet::signed_command::OutsideOrder;
 use hyper::Method;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::build_job::{BuildMessage, BuilderView};
 use super::client::Client;
@@ -40,6 +42,8 @@ use super::view::{
 };
 use crate::exit::Failed;
 
+pub(crate) type Decode<T> = fn(&[u8]) -> serde_json::Result<T>;
+
 /// Call of the API. `Input` is the query of a GET request, and the body of any other.
 pub struct Route<Input, Answer> {
     /// Method of the request.
@@ -48,12 +52,23 @@ pub struct Route<Input, Answer> {
     pub path: &'static str,
     /// Purpose of the call, for its description.
     pub summary: &'static str,
-    types: PhantomData<fn(Input) -> Answer>,
+    /// Decoder of the answer. Through this pointer, it is compiled once, and not in each crate that makes the call.
+    pub(crate) decode: Decode<Answer>,
+    input: PhantomData<fn(Input)>,
 }
 
 impl<Input, Answer> Route<Input, Answer> {
-    fn new(method: Method, path: &'static str, summary: &'static str) -> Self {
-        Self { method, path, summary, types: PhantomData }
+    fn new(method: Method, path: &'static str, summary: &'static str) -> Self
+    where
+        Answer: DeserializeOwned,
+    {
+        Self {
+            method,
+            path,
+            summary,
+            decode: |bytes| serde_json::from_slice(bytes),
+            input: PhantomData,
+        }
     }
 
     /// Returns whether a second call has no further effect, so that a client may repeat one that got no answer.
@@ -77,6 +92,7 @@ macro_rules! routes {
         $(
             #[doc = $summary]
             #[allow(unused_parens)] // without an input, they are its type
+            #[inline(never)]
             pub fn $name() -> Route<($($input)?), $answer> {
                 Route::new(Method::$method, $path, $summary)
             }
@@ -267,6 +283,7 @@ routes! {
 }
 
 /// Answer that does not end, and has one [`NumberedEvent`] after the other.
+#[derive(Deserialize)]
 pub struct Events;
 
 /// Body that is a release file.

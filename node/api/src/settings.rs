@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, NodeId, NodeName, ReleaseId};
 use baton_protocol::node::Node;
 use baton_release::build::EarlierBuild;
@@ -15,11 +16,11 @@ use baton_rollout::fleet::settings::definition::{Builder, Domains, GroupKind};
 use baton_rollout::fleet::settings::edit::Reach;
 use baton_rollout::fleet::settings::keys::Secret;
 use baton_rollout::fleet::settings::lines::{LinePart, Lines};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Request to define a group, or to add to its definition.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct DefinitionRequest {
     /// Value of `${port}`.
     pub port: Option<u16>,
@@ -52,7 +53,8 @@ pub struct DefinitionRequest {
 }
 
 /// Request to change `vars` and variables.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SettingsRequest {
     /// New values of placeholders; null removes one.
     #[serde(default)]
@@ -82,7 +84,8 @@ pub struct SettingsRequest {
 }
 
 /// Request to replace the own lines of a group. It changes no file on any server.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct LinesRequest {
     /// All files.
     pub lines: Lines,
@@ -94,7 +97,8 @@ pub struct LinesRequest {
 }
 
 /// Result of a request to change `vars` and variables.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SettingsChanged {
     /// Names that have changed. A server that cannot read the present values names all that were set.
     pub changed: Vec<String>,
@@ -103,7 +107,8 @@ pub struct SettingsChanged {
 }
 
 /// Settings that the mesh has for a group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SettingsView {
     /// Whether the mesh defines the group. Otherwise each of its servers does.
@@ -156,7 +161,8 @@ impl SettingsView {
 }
 
 /// Effect of a group's settings on its servers. A server that does not answer, or has an older baton, says nothing.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Effects {
     /// Values that come from the `node.toml` of servers, each line with its servers.
     pub own_values: Vec<String>,
@@ -176,7 +182,8 @@ pub struct Effects {
 }
 
 /// Environment variable of a group.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct VariableView {
     /// Name of the variable.
     pub name: String,
@@ -192,7 +199,8 @@ pub struct VariableView {
 }
 
 /// Facts by which a build for a group is reused or made.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Builds {
     /// Each variable that a build would get now, with the public key of the change that has set it.
     pub variables: BTreeMap<String, KeyId>,
@@ -201,7 +209,8 @@ pub struct Builds {
 }
 
 /// State of the setup of a balancer.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum BalancerSetup {
     /// Ask again.
@@ -223,7 +232,8 @@ impl SettingsView {
         let settings = &group.settings;
         let (definition, newest) =
             (settings.definition.clone().unwrap_or_default(), settings.revision(settings.newest));
-        let names = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|it| fleet.called(*it)).collect();
+        let names =
+            |nodes: &BTreeSet<NodeId>| nodes.iter().map(|it| fleet.called(*it)).collect_set();
         let coming = group
             .active()
             .and_then(|it| it.settings.as_ref())
@@ -288,8 +298,7 @@ impl Builds {
             other_values: comparison.other_values(header),
             is_revoked: is_revoked(id),
         };
-        let releases =
-            BTreeMap::from_iter(here.chain(registered)).into_iter().map(earlier).collect();
+        let releases = here.chain(registered).collect_map().into_iter().map(earlier).collect();
         Self { variables: comparison.keys(), releases }
     }
 }

@@ -1,8 +1,8 @@
 //! Time of day on this machine.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::Version;
 
 /// Returns the time by the clock of this machine.
@@ -12,7 +12,7 @@ pub fn since_1970() -> Duration {
 
 /// Returns the version of a release that nobody named: the time in seconds since 1970, or the next second that is not `taken`.
 pub fn date_version(taken: impl IntoIterator<Item = Version>) -> Version {
-    let (taken, mut second) = (BTreeSet::from_iter(taken), since_1970().as_secs());
+    let (taken, mut second) = (taken.collect_set(), since_1970().as_secs());
     loop {
         #[allow(clippy::expect_used)]
         let version =

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use baton_base::codec;
 use baton_base::id::{MeshId, MeshName, ReleaseId};
-use baton_release::header::ReadHeader as _;
 use baton_rollout::fleet::Fleet;
 use data_encoding::BASE64;
 use serde::Deserialize;

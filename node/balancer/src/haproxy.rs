@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::agent::balancer::{AgentLink, BalancerStatus, Server};
 use baton_rollout::agent::listing::List;
@@ -97,7 +98,7 @@ impl Reader {
             Found::At(entrance) => Some((group.clone(), entrance.site)),
             Found::Missing(_) | Found::Unknown => None,
         };
-        self.sites = self.haproxy.backends.keys().filter_map(site).collect();
+        self.sites = self.haproxy.backends.keys().filter_map(site).collect_map();
         self.sites_due = Instant::now() + SITES_EVERY;
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
 use baton_rollout::agent::balancer::{AgentLink, Server, Weighting};
 use baton_rollout::agent::requests::{Details, RequestCount};
@@ -197,7 +198,7 @@ pub(super) fn read(
             && ["UP", "DRAIN", "NOLB"].iter().any(|it| server.state.starts_with(it));
         Some((name, server))
     };
-    let servers: BTreeMap<_, _> = own.into_iter().filter_map(server).collect();
+    let servers = own.into_iter().filter_map(server).collect_map();
     if servers.len() > BALANCER_SERVERS_MAX {
         return Err(format!("more than {BALANCER_SERVERS_MAX} servers"));
     }
@@ -231,7 +232,7 @@ pub(super) fn figures(answer: &str, backend: &str) -> BTreeMap<ServerName, Figur
             Figures { sent, mean: mean?.min(u32::MAX.into()) },
         ))
     };
-    own.filter_map(figures).collect()
+    own.filter_map(figures).collect_map()
 }
 
 /// Splits an answer to `show stat` into its head and its other lines. The error quotes other answers.
@@ -245,7 +246,8 @@ fn table(answer: &str) -> Result<(Columns, &str), String> {
 pub(super) fn weights(answer: &str, backend: &str) -> ConfiguredWeights {
     let own =
         states(answer, ["be_name", "srv_name", "srv_iweight"]).filter(|[it, ..]| *it == backend);
-    own.filter_map(|[_, name, weight]| Some((name.parse().ok()?, weight.parse().ok()?))).collect()
+    own.filter_map(|[_, name, weight]| Some((name.parse().ok()?, weight.parse().ok()?)))
+        .collect_map()
 }
 
 /// Returns the address of each server, by its backend and name, from an answer to `show servers state`.
@@ -254,7 +256,9 @@ pub(super) fn addresses(answer: &str) -> BTreeMap<(String, ServerName), SocketAd
         let address = SocketAddr::new(ip.parse().ok()?, port.parse().ok()?);
         Some(((backend.to_owned(), name.parse().ok()?), address))
     };
-    states(answer, ["be_name", "srv_name", "srv_addr", "srv_port"]).filter_map(address).collect()
+    states(answer, ["be_name", "srv_name", "srv_addr", "srv_port"])
+        .filter_map(address)
+        .collect_map()
 }
 
 /// Returns these columns of each complete line in an answer to `show servers state` (management guide, section 9.3).

@@ -1,9 +1,9 @@
 //! Files of a directory that its service will not see: those that `exclude` leaves out, those that `persist` covers, and those
 //! of a running site that its first release lacks.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_spec::runtime;
 use baton_spec::service::{Probe, ServiceFile};
@@ -64,11 +64,9 @@ fn tell_dropped(caller: &Caller, unit: &UnitConfig, released: &[PathBuf], whole:
     if directory.shown().is_some() {
         return;
     }
-    let (kept, tops) = (
-        persist::paths(unit),
-        BTreeSet::from_iter(released.iter().filter_map(|it| it.iter().next())),
-    );
-    let released = BTreeSet::from_iter(released);
+    let (kept, tops) =
+        (persist::paths(unit), released.iter().filter_map(|it| it.iter().next()).collect_set());
+    let released = released.collect_set();
     let mut dropped = Contents::all_of(&unit.directory).files;
     dropped.retain(|path| {
         let is_replaced = whole || path.iter().next().is_some_and(|top| tops.contains(top));

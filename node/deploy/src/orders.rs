@@ -4,7 +4,6 @@ use baton_base::codec;
 use baton_base::id::{GroupName, MeshId, ServiceName};
 use baton_mesh::trust::credential::KnownCredentials;
 use baton_release::header::Header;
-use baton_release::header::SignHeader as _;
 use baton_release::trust::release::{self, TrustedRelease};
 use baton_rollout::fleet::command::{Command, Order};
 use baton_rollout::fleet::signed_command::{OutsideOrder, Statement};
@@ -113,6 +112,7 @@ mod tests {
     use baton_host::store::{PackRequest, Store};
     use baton_mesh::trust::credential::{Rights, Signer};
     use baton_mesh::trust::key::SecretKey;
+    use baton_release::header::SignHeader as _;
     use baton_rollout::fleet::command::{Direction, NewRollout};
     use baton_spec::service::LEAST_FILE;
 

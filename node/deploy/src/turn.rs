@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{ChunkHash, GroupName};
 
 use crate::{Request, build};
@@ -63,7 +64,7 @@ format!("waits for an earlier command, which is making a release for {group}. To
         let builds = caller.client.builds(&group).await?;
         let (variables, past) = (builds.variables, caller.client.past_rollouts(group).await?);
         let released = builds.releases.iter().map(|release| release.version.to_string());
-        let known = released.chain(past.into_iter().map(|rollout| rollout.version)).collect();
+        let known = released.chain(past.into_iter().map(|rollout| rollout.version)).collect_set();
         let wish = upload.map(|upload| {
             serde_json::to_string(&(upload.to_string(), service, version, variables))
         });

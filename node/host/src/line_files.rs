@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::fleet::settings::keys::Secret;
 use baton_rollout::fleet::settings::lines::{LINE_FILES_MAX, LINES_BYTES_MAX, LinePart, Lines};
@@ -121,5 +122,5 @@ pub fn here(group: &GroupName) -> Lines {
         let text = text_at(&place(group, &path)?)?;
         (!is_preset(&path, &text)).then_some((path, Secret(text)))
     });
-    Lines(own.collect())
+    Lines(own.collect_map())
 }

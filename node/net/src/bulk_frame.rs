@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use baton_base::id::ReleaseId;
-use baton_release::header::ReadHeader as _;
 
 /// Bytes of a bulk frame before the chunk: release, part, index.
 pub(super) const BULK_HEADER_BYTES: usize = 32 + 1 + 4;

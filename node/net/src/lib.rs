@@ -26,6 +26,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
@@ -244,7 +245,7 @@ impl NetHandle {
     /// Makes room for the connections of so many members. Their addresses get slots of their own, so that a flood from
     /// elsewhere cannot keep them out.
     pub fn reserve(&self, members: usize, addresses: impl IntoIterator<Item = IpAddr>) {
-        let sources = addresses.into_iter().map(Source::from).collect();
+        let sources = addresses.into_iter().map(Source::from).collect_set();
         let _ = self.orders.send(Order::Reserve(members, sources));
     }
 

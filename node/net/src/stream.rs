@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use baton_base::id::NodeId;
 use baton_base::limits::{CHUNK_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
-use baton_release::header::ReadHeader as _;
 use futures::io::{ReadHalf, WriteHalf};
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use libp2p::swarm::Stream;

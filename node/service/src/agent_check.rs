@@ -15,6 +15,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId};
 use baton_rollout::agent::steering::ASKS_FOR_RELEASE;
 use baton_rollout::slot::{InstanceName, Slot};
@@ -259,7 +260,7 @@ impl Known {
     fn health(&mut self, path: &str) -> Option<AgentState> {
         let (path, now) =
             (path.split('?').next().unwrap_or_default().trim_end_matches('/'), Instant::now());
-        let groups = BTreeSet::from_iter(self.states.keys().map(|it| it.name.clone()));
+        let groups = self.states.keys().map(|it| it.name.clone()).collect_set();
         if path.is_empty() {
             groups.iter().for_each(|it| self.askers.note(now, it, Question::Whole));
             return worst(groups.iter().filter_map(|it| self.whole(it))).cloned();

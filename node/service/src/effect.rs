@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::fleet::group::Group;
 use baton_rollout::fleet::settings::definition::{GroupKind, Layout};
@@ -42,8 +43,8 @@ impl Wishes {
         let newest = group.settings.revision(group.settings.newest);
         Self {
             layout: group.settings.definition.clone().unwrap_or_default().layout,
-            vars: newest.vars.keys().cloned().collect(),
-            variables: newest.variables.keys().cloned().collect(),
+            vars: newest.vars.keys().cloned().collect_set(),
+            variables: newest.variables.keys().cloned().collect_set(),
         }
     }
 }
@@ -63,7 +64,7 @@ impl Uses {
     /// Returns the facts of a `baton.toml`.
     pub fn of(spec: &ServiceSpec) -> Self {
         let runs = [&spec.run].into_iter().chain(spec.workers.values());
-        let variables = runs.flat_map(|run| run.env.keys().cloned()).collect();
+        let variables = runs.flat_map(|run| run.env.keys().cloned()).collect_set();
         Self {
             is_files: spec.is_files,
             placeholders: service::variables(spec),
@@ -109,8 +110,8 @@ impl OwnSettings {
             persist: unit.persist.clone(),
             shows_files: Directory::new(&unit.directory, &unit.persist).is_link(),
             takes_variables: config.takes_group_env,
-            overridden: config.overridden.iter().map(|it| (*it).to_owned()).collect(),
-            vars: config.vars.keys().cloned().collect(),
+            overridden: config.overridden.iter().map(|it| (*it).to_owned()).collect_set(),
+            vars: config.vars.keys().cloned().collect_set(),
             variables: own_variables(unit),
             keys,
         }
@@ -228,7 +229,7 @@ pub fn kind_of(config: &GroupConfig) -> Option<GroupKind> {
 /// Returns the names of the variables that the server itself gives to a unit. Blocks.
 pub(crate) fn own_variables(unit: &UnitConfig) -> BTreeSet<String> {
     let printed = (!unit.environment.command.is_empty()).then(|| last_output(unit));
-    unit.environment.file.iter().chain(&printed).flat_map(|it| names_in(it)).collect()
+    unit.environment.file.iter().chain(&printed).flat_map(|it| names_in(it)).collect_set()
 }
 
 /// Says how to add a path to `persist`, in the way that works for a server with these settings.

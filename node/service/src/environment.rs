@@ -1,12 +1,11 @@
 //! Environment of a service, in which a person can run commands.
 
-use std::collections::BTreeMap;
-
 use super::container::User;
 use super::launch::{Launch, Launcher, state_dir};
 use super::supervisor::blocking;
 use super::systemd::environment::RUN_PREFIX;
 use super::tasks::TaskRunner;
+use baton_base::collect::CollectTree as _;
 use baton_files::file::replace_private;
 
 pub use baton_api::environment::ServiceEnvironment;
@@ -52,7 +51,7 @@ pub async fn environment(
         }
         TaskRunner::Shim(_, run_dir) => {
             let launch = launch.ok_or("no release is installed on this server yet")?;
-            let secrets = BTreeMap::from_iter(launcher.group_variables(&launch.given));
+            let secrets = launcher.group_variables(&launch.given).collect_map();
             let variables = launch
                 .spec
                 .run
@@ -69,7 +68,7 @@ pub async fn environment(
             }
             Ok(ServiceEnvironment::Shim {
                 directory: launch.tree.clone(),
-                variables: variables.collect(),
+                variables: variables.collect_map(),
                 secrets_file,
             })
         }

@@ -1,7 +1,6 @@
 //! Processes that listen on a port, and whether they belong to a service.
 
-use std::collections::BTreeMap;
-
+use baton_base::collect::CollectTree as _;
 use baton_rollout::agent::port::{Listener, Program};
 
 use baton_host::{processes, tcp_table};
@@ -62,7 +61,7 @@ impl Family {
 pub fn on_port(port: u16, family: &Family) -> Result<Vec<Listener>, String> {
     let listening = tcp_table::listening().map_err(|it| format!("the list of ports: {it}"))?;
     let listening = listening.into_iter().filter(|it| it.local.port() == port);
-    let mut open: BTreeMap<_, _> = listening.map(|it| (it.inode, it.local)).collect();
+    let mut open = listening.map(|it| (it.inode, it.local)).collect_map();
     if open.is_empty() {
         return Ok(Vec::new());
     }

@@ -1,9 +1,9 @@
 //! Settings that the mesh has for a group, as the runtime gives them to its processes.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{ReleaseId, RevisionId};
 use baton_protocol::node::settings::{Offer, OpenRevision};
 use baton_rollout::fleet::closed::ClosedLater;
@@ -139,7 +139,7 @@ impl Launcher {
         let vars = revisions()
             .flat_map(|it| it.vars.keys())
             .filter(|it| self.config.vars.contains_key(*it));
-        let mut variables = BTreeSet::from_iter(revisions().flat_map(|it| it.variables.keys()));
+        let mut variables = revisions().flat_map(|it| it.variables.keys()).collect_set();
         let mut names = Vec::from_iter(self.config.overridden.iter().map(|it| (*it).to_owned()));
         if !variables.is_empty() && !self.config.takes_group_env {
             names.push("all variables, unless it has group_env = true".to_owned());

@@ -3,7 +3,6 @@
 //! gunicorn and uvicorn believe only loopback by default. Behind a balancer on another server, Django would then take its site for
 //! `http://`, and refuse each form.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;
@@ -16,6 +15,7 @@ use crate::container::gateway::gateways;
 use crate::effect::own_variables;
 use crate::kind::Start;
 use crate::launch::{Launch, Launcher};
+use baton_base::collect::CollectTree as _;
 use baton_files::access::Access;
 use baton_files::image::Places;
 use baton_host::store::write_atomically;
@@ -48,7 +48,7 @@ fn value(addresses: impl IntoIterator<Item = IpAddr>) -> String {
         IpAddr::V4(plain) => vec![address, plain.to_ipv6_mapped().into()],
         IpAddr::V6(_) => vec![address],
     };
-    let all = BTreeSet::from_iter(addresses.into_iter().chain(loopback).flat_map(forms));
+    let all = addresses.into_iter().chain(loopback).flat_map(forms).collect_set();
     Vec::from_iter(all.iter().map(IpAddr::to_string)).join(",")
 }
 

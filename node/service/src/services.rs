@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName, PermitId};
 use baton_protocol::node::settings::Offer;
 use baton_rollout::agent::jobs::JobAction;
@@ -93,10 +94,10 @@ impl Services {
             systemd::plain_copy::remove_unused();
         }
         Self {
-            notes: groups.keys().map(|name| (name.clone(), Notes::default())).collect(),
-            drafts: groups.keys().map(|name| (name.clone(), Draft::default())).collect(),
-            offers: groups.keys().map(|name| (name.clone(), SharedOffer::default())).collect(),
-            limits: groups.keys().map(|name| (name.clone(), SharedLimits::default())).collect(),
+            notes: groups.keys().map(|name| (name.clone(), Notes::default())).collect_map(),
+            drafts: groups.keys().map(|name| (name.clone(), Draft::default())).collect_map(),
+            offers: groups.keys().map(|name| (name.clone(), SharedOffer::default())).collect_map(),
+            limits: groups.keys().map(|name| (name.clone(), SharedLimits::default())).collect_map(),
             groups,
             node: config.name.clone(),
             run_dir: config.run_dir.clone(),
@@ -149,7 +150,7 @@ impl Services {
         &self,
         tell: &mpsc::Sender<(InstanceName, ServiceEvent)>,
     ) -> BTreeMap<InstanceName, Instance> {
-        self.groups.keys().flat_map(|name| self.start_group(name, tell)).collect()
+        self.groups.keys().flat_map(|name| self.start_group(name, tell)).collect_map()
     }
 
     /// Like [`Self::start`], for one group.
@@ -162,7 +163,7 @@ impl Services {
         let all = slots.map(|slot| slot.of(name));
         let start =
             |launcher: Launcher| (launcher.instance(), self.start_one(launcher, tell.clone()));
-        all.filter_map(|instance| self.launcher(&instance)).map(start).collect()
+        all.filter_map(|instance| self.launcher(&instance)).map(start).collect_map()
     }
 
     fn start_one(
@@ -259,7 +260,7 @@ impl Services {
             };
             Some((group.clone(), scrubbed.inspect_err(warn).ok()?))
         };
-        self.groups.keys().filter_map(scrub).collect()
+        self.groups.keys().filter_map(scrub).collect_map()
     }
 
     /// Finds out the environment of an instance.

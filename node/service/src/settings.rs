@@ -8,6 +8,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use baton_base::codec;
+use baton_base::collect::CollectTree as _;
 use baton_spec::service::Run;
 use serde::{Deserialize, Serialize};
 
@@ -73,7 +74,8 @@ impl Settings {
 
     /// Returns the names of the settings that differ from those in `before`, separated by commas.
     pub(crate) fn changed_since(&self, before: &Self) -> Option<String> {
-        let names: std::collections::BTreeSet<_> = self.0.keys().chain(before.0.keys()).collect();
+        let names: std::collections::BTreeSet<_> =
+            self.0.keys().chain(before.0.keys()).collect_set();
         let changed = names.into_iter().filter(|name| self.0.get(*name) != before.0.get(*name));
         let changed: Vec<_> = changed.map(String::as_str).collect();
         (!changed.is_empty()).then(|| changed.join(", "))

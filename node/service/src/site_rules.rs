@@ -1,9 +1,9 @@
 //! Keeps the includes of baton's site for nginx up to date: with the release in service, the balancers, and a person's own lines.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 use baton_host::nginx::maintenance;
 use baton_rollout::agent::worker_orders::WorkerOrder;
@@ -134,7 +134,7 @@ impl Launcher {
         let Some(kind) = self.config.site else { return Ok(()) };
         let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
         let proxies = (!balancers.is_empty())
-            .then(|| BTreeSet::from_iter(balancers.concat().into_iter().chain(loopback)));
+            .then(|| balancers.concat().into_iter().chain(loopback).collect_set());
         let (group, dir, due) = (self.group.clone(), dir.to_owned(), dir.join(LOAD_DUE));
         let marker = due.clone();
         let pid_file = blocking(move || {

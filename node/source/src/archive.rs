@@ -9,7 +9,6 @@ use std::process::{Child, Command, Stdio};
 use baton_api::exit::Failed;
 use baton_api::view::bytes;
 use baton_files::access::{self, Access};
-use baton_release::header::ReadHeader as _;
 use tar::EntryType;
 
 /// Largest size of the unpacked files. GitHub takes assets of up to 2 GiB, and programs seldom shrink to less than an eighth. An

@@ -8,6 +8,7 @@ use parse_dockerfile::{
 };
 use regex_lite::{Captures, Regex};
 
+use baton_base::collect::CollectTree as _;
 use baton_files::saved;
 
 /// Size of a Dockerfile.
@@ -121,7 +122,7 @@ impl Dockerfile {
                 file.stage(Some(&base)).cloned().unwrap_or(Stage { base, ..Stage::default() });
             stage.name = from.as_.as_ref().map(|(_, name)| name.value.to_lowercase());
             stage.begins = from.as_.as_ref().map_or(&from.image, |(_, name)| name).span.end;
-            let mut values = values.clone().into_iter().chain(stage.env.clone()).collect();
+            let mut values = values.clone().into_iter().chain(stage.env.clone()).collect_map();
             for instruction in instructions {
                 file.follow(instruction, &mut stage, &mut values);
             }
@@ -289,7 +290,7 @@ impl Dockerfile {
 
     /// Returns the ids of the secrets that the steps mount.
     pub fn secrets(&self) -> BTreeSet<&str> {
-        self.secrets.values().map(String::as_str).collect()
+        self.secrets.values().map(String::as_str).collect_set()
     }
 
     /// Returns the text for an engine. Each step with a secret also mounts the secret `mark`, which does not exist. An engine's cache
@@ -298,7 +299,7 @@ impl Dockerfile {
         let mounts = self.secrets.keys().map(|at| (*at, format!("--mount=type=secret,id={mark} ")));
         let first = self.stages.iter().map(|stage| (stage.begins, format!("\n{instruction}")));
         let mut text = self.text.clone();
-        for (at, inserted) in BTreeMap::from_iter(mounts.chain(first)).into_iter().rev() {
+        for (at, inserted) in mounts.chain(first).collect_map().into_iter().rev() {
             text.insert_str(at, &inserted);
         }
         text

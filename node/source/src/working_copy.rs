@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use ignore::WalkBuilder;
 
 use super::git;
+use baton_base::collect::CollectTree as _;
 use baton_files::access::Access;
 use baton_files::runnable::SERVICE_FILE;
 use baton_files::walk::{FINDER_FILE, HISTORY};
@@ -112,8 +113,7 @@ fn respell<T>(
     if unseen.is_empty() {
         return Ok(());
     }
-    let mut stored =
-        BTreeMap::from_iter(entries.keys().filter_map(|it| Some((inode(it)?, it.clone()))));
+    let mut stored = entries.keys().filter_map(|it| Some((inode(it)?, it.clone()))).collect_map();
     for (inode, name) in unseen {
         let Some(old) = stored.insert(inode, name.clone()) else { continue };
         if listed.contains(&old) {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::disk::Key;
 use baton_base::id::GroupName;
 use baton_base::level::Level;
@@ -108,15 +109,15 @@ fn node_config(
             .groups
             .iter()
             .map(|(name, it)| (name.clone(), ports(config, name, it)))
-            .collect(),
+            .collect_map(),
         watches: config.balancer.groups().map(|(group, _)| group.clone()).collect(),
-        gates: config.gates.keys().cloned().collect(),
-        hooks: config.groups_with_hooks().cloned().collect(),
+        gates: config.gates.keys().cloned().collect_set(),
+        hooks: config.groups_with_hooks().cloned().collect_set(),
         persist: config
             .groups
             .iter()
             .map(|(name, it)| (name.clone(), persist::reported(&it.unit)))
-            .collect(),
+            .collect_map(),
         fixed_ports: config.sources.fixed_ports(),
         seed,
         log_tail: LOG_TAIL_ENTRIES,

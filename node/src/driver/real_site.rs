@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_protocol::node::Input;
 use baton_rollout::agent::visit::real_site::{
@@ -140,7 +141,7 @@ impl Errand {
 
     /// Returns the release that has given all these answers.
     fn side_of<'a>(&self, answers: impl Iterator<Item = &'a (String, SocketAddr)>) -> Option<Side> {
-        let servers = BTreeSet::from_iter(answers.map(|(_, server)| *server));
+        let servers = answers.map(|(_, server)| *server).collect_set();
         self.order
             .sides
             .iter()

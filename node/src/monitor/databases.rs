@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_rollout::fleet::settings::definition::GroupKind;
 use futures::future::join_all;
@@ -111,8 +112,7 @@ fn loss(
     lost: &[StrayDatabase],
     holders: BTreeSet<String>,
 ) -> String {
-    let paths =
-        Vec::from_iter(BTreeSet::from_iter(lost.iter().map(|database| database.path.clone())));
+    let paths = Vec::from_iter(lost.iter().map(|database| database.path.clone()).collect_set());
     let finding = format!(
         "on {}: a container has the SQLite database {} outside its volumes, so the next container does not get that data",
         Vec::from_iter(holders).join(", "),
@@ -141,9 +141,8 @@ fn remedies(
             false => format!("'{}'", list.replace('\'', r"'\''")),
         }
     };
-    let directories = BTreeSet::from_iter(
-        lost.iter().filter_map(|database| database.persist(kind)).map(str::to_owned),
-    );
+    let directories =
+        lost.iter().filter_map(|database| database.persist(kind)).map(str::to_owned).collect_set();
     let mut lines = Vec::new();
     if !directories.is_empty() {
         lines.push(format!(
@@ -151,11 +150,11 @@ fn remedies(
             word(directories.into_iter().collect())
         ));
     }
-    let unkept = BTreeSet::from_iter(
-        lost.iter()
-            .filter(|database| database.persist(kind).is_none())
-            .map(|database| database.path.clone()),
-    );
+    let unkept = lost
+        .iter()
+        .filter(|database| database.persist(kind).is_none())
+        .map(|database| database.path.clone())
+        .collect_set();
     if !unkept.is_empty() {
         lines.push(format!(
             "To keep {}, move it to a directory that has no files of the image, and make that a VOLUME. The steps are in baton's docs/reference/containers.md",

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_balancer::domains::Grant;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_host::config::Config;
@@ -136,7 +137,9 @@ impl Question {
         ];
         Some(ServerFit {
             ports,
-            listening: listening.filter(|port| of_slots(ports).contains(&Some(*port))).collect(),
+            listening: listening
+                .filter(|port| of_slots(ports).contains(&Some(*port)))
+                .collect_set(),
             is_prepared: !checks.contains(&false),
             is_adopted: settings.unit.is_adopted(),
             is_bare: balances && baton_balancer::invitation::is_bare(group),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::level::Level;
 use futures::future::join_all;
@@ -64,7 +65,7 @@ impl Known {
             let answer = node.ask(id, question.clone(), ANSWERS_WITHIN);
             answers.push(async move { Some((name, serde_json::from_slice(&answer.await?).ok()?)) });
         }
-        join_all(answers).await.into_iter().flatten().collect()
+        join_all(answers).await.into_iter().flatten().collect_map()
     }
 
     fn lost_data(&self, answers: &Answers, needs: &Needs) -> Vec<String> {
@@ -164,7 +165,7 @@ pub(crate) async fn add_to(plan: &mut Plan, node: &NodeHandle, needs: &Needs) {
     let lacking = super::needs::ask(
         node,
         known.name.clone(),
-        names.iter().cloned().collect(),
+        names.iter().cloned().collect_set(),
         needs.demands.clone(),
     );
     let (answers, lacking) =
@@ -194,7 +195,7 @@ pub(crate) async fn add_to(plan: &mut Plan, node: &NodeHandle, needs: &Needs) {
         fitness.obstacle(needs).or_else(of_site)
     };
     plan.unfit =
-        answers.iter().filter_map(|(name, it)| Some((name.clone(), obstacle(it)?))).collect();
+        answers.iter().filter_map(|(name, it)| Some((name.clone(), obstacle(it)?))).collect_map();
     let problems =
         answers.iter().flat_map(|(name, it)| it.variables.iter().map(move |it| (name, &it.text)));
     plan.variables =

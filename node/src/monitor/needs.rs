@@ -1,8 +1,9 @@
 //! Question whether servers have what a release needs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -67,11 +68,11 @@ pub(crate) async fn ask(
             async move { Some((name, serde_json::from_slice::<Lacks>(&answer.await?).ok()?)) },
         );
     }
-    let answers = BTreeMap::from_iter(join_all(asked).await.into_iter().flatten());
+    let answers = join_all(asked).await.into_iter().flatten().collect_map();
     let named = || answers.iter().filter(|(name, _)| names.contains(*name));
     let mut doubts =
         Plan::by_text(named().flat_map(|(name, it)| it.doubts.iter().map(move |it| (name, it))));
-    for program in BTreeSet::from_iter(answers.values().flat_map(|it| it.versions.keys())) {
+    for program in answers.values().flat_map(|it| it.versions.keys()).collect_set() {
         let versions = Plan::by_text(
             answers.iter().filter_map(|(name, it)| Some((name, it.versions.get(program)?))),
         );
@@ -82,7 +83,7 @@ pub(crate) async fn ask(
     Lacking {
         missing: named()
             .filter_map(|(name, it)| Some((name.clone(), it.certain.clone()?)))
-            .collect(),
+            .collect_map(),
         doubts,
     }
 }

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 
 use super::Board;
@@ -50,7 +51,7 @@ pub(super) async fn forward(board: Arc<Board>, groups: BTreeSet<GroupName>) {
             let (at, fault) = latest.get(FAULTS_MIN - 1)?;
             (at.elapsed() < FAULT_LASTS_FOR).then(|| (group.clone(), fault.clone()))
         });
-        board.nginx_faults.send_replace(recent.collect());
+        board.nginx_faults.send_replace(recent.collect_map());
         tokio::time::sleep(READ_EVERY).await;
     }
 }

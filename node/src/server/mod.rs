@@ -8,7 +8,8 @@
 pub mod access;
 pub(crate) mod calls;
 pub(crate) mod handlers;
-pub(crate) mod openapi;
+#[cfg(test)]
+mod openapi;
 pub mod remote;
 pub(crate) mod routes;
 mod signature;

@@ -1,21 +1,18 @@
-//! Description of the API in the format of OpenAPI, made from the types that each handler takes and returns.
+//! Description of the API in the format of OpenAPI, made from the types that each handler takes and returns. Only its test
+//! builds this code, and the daemon serves the published file.
 
 use axum::Json;
 use axum::extract::{Path, State};
-use axum::handler::Handler;
 use axum::http::HeaderMap;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
-use super::Served;
-use super::calls::Calls;
 use super::handlers::events::EventStream;
 use super::handlers::{Body, Query};
-use super::signature::{Returns, Takes};
+use super::routes::Api;
 use baton_api::monitoring::NumberedEvent;
 use baton_api::problem::Problem;
-use baton_api::routes::Route;
 
 /// Version of the API. The first number is that of its paths. The second one grows when calls or fields are added.
 const VERSION: &str = "1.1.0";
@@ -89,11 +86,10 @@ fn add_parameter(call: &mut Value, parameter: Value) {
 
 /// Handler whose arguments and result can be described.
 pub(super) trait Described<Arguments> {
-    type Output;
     const DESCRIBE: Describe;
 }
 
-type Describe = fn(&mut Value, &mut SchemaGenerator);
+pub(super) type Describe = fn(&mut Value, &mut SchemaGenerator);
 
 macro_rules! described {
     ($($argument:ident),*) => {
@@ -102,7 +98,6 @@ macro_rules! described {
             F: FnOnce($($argument),*) -> R,
             R: Future<Output: Part>,
         {
-            type Output = R::Output;
             const DESCRIBE: Describe = |call, schemas| {
                 $($argument::describe(call, schemas);)*
                 R::Output::describe(call, schemas);
@@ -116,30 +111,9 @@ described!(A);
 described!(A, B);
 described!(A, B, C);
 
-/// Calls of the API, each with its description.
-pub(super) struct Api {
-    pub(super) calls: Calls<Served>,
-    descriptions: Vec<(&'static str, Describe)>,
-}
-
 impl Api {
-    pub(super) fn new() -> Self {
-        Self { calls: Calls::new(), descriptions: Vec::new() }
-    }
-
-    /// Adds a call. Its handler must take and return the types of the route.
-    pub(super) fn add<H, T, Arguments, I, A>(mut self, route: Route<I, A>, handler: H) -> Self
-    where
-        H: Handler<T, Served> + Described<Arguments, Output: Returns<A>>,
-        T: 'static,
-        Arguments: Takes<I>,
-    {
-        self.descriptions.push((route.summary, H::DESCRIBE));
-        Self { calls: self.calls.add(route, handler), ..self }
-    }
-
     /// Returns the OpenAPI document.
-    pub(super) fn document(self) -> Value {
+    fn document(self) -> Value {
         let mut settings = SchemaSettings::draft2020_12();
         settings.definitions_path = "/components/schemas".into();
         let (mut schemas, mut paths) = (settings.into_generator(), json!({}));
@@ -171,7 +145,6 @@ impl Api {
     }
 }
 
-#[cfg(test)]
 mod tests {
     const PUBLISHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/openapi.json");
 

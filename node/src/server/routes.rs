@@ -3,18 +3,65 @@
 use axum::Json;
 use axum::extract::State;
 
+use super::Served;
+use super::calls::Calls;
 use super::handlers::{
     Monitored, Node, builds, documents, events, groups, lines, look, members, monitoring, plans,
     releases, rollouts, settings, transfers,
 };
-use super::openapi::Api;
+#[cfg(test)]
+use super::openapi::{Describe, Described};
+use super::signature::{Returns, Signature, Takes};
 use crate::monitor::{deployers, overview};
+use axum::handler::Handler;
 use baton_api::export::Export;
+use baton_api::routes::Route;
 use baton_api::{routes, view};
+
+/// Published description of the API. A test in `openapi` compares it with the handlers.
+const OPENAPI: &str = include_str!("../../../docs/openapi.json");
+
+/// Calls of the API.
+pub(super) struct Api {
+    pub(super) calls: Calls<Served>,
+    #[cfg(test)]
+    pub(super) descriptions: Vec<(&'static str, Describe)>,
+}
+
+/// Outside of tests, a handler needs no description.
+#[cfg(not(test))]
+trait Described<Arguments> {}
+#[cfg(not(test))]
+impl<H, Arguments> Described<Arguments> for H {}
+
+impl Api {
+    fn new() -> Self {
+        Self {
+            calls: Calls::new(),
+            #[cfg(test)]
+            descriptions: Vec::new(),
+        }
+    }
+
+    /// Adds a call. Its handler must take and return the types of the route.
+    fn add<H, T, Arguments, I, A>(mut self, route: Route<I, A>, handler: H) -> Self
+    where
+        H: Handler<T, Served> + Signature<Arguments, Output: Returns<A>> + Described<Arguments>,
+        T: 'static,
+        Arguments: Takes<I>,
+    {
+        #[cfg(test)]
+        self.descriptions.push((route.summary, H::DESCRIBE));
+        self.calls = self.calls.add(route, handler);
+        self
+    }
+}
 
 pub(super) fn all() -> Api {
     Api::new()
-        .add(routes::openapi(), async || Json(all().document()))
+        .add(routes::openapi(), async || {
+            Json(serde_json::from_str(OPENAPI).unwrap_or(serde_json::Value::Null))
+        })
         .add(routes::status(), async |State(monitor): Monitored| {
             overview::status(&monitor).await.map(Json)
         })

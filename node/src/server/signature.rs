@@ -27,3 +27,21 @@ pub(super) trait Returns<Answer> {}
 impl<A> Returns<A> for Json<A> {}
 impl Returns<Events> for EventStream {}
 impl<A, T: Returns<A>> Returns<A> for Result<T, Problem> {}
+
+/// Function with these arguments that returns a future.
+pub(super) trait Signature<Arguments> {
+    type Output;
+}
+
+macro_rules! signature {
+    ($($argument:ident),*) => {
+        impl<F: FnOnce($($argument),*) -> R, R: Future, $($argument),*> Signature<($($argument,)*)> for F {
+            type Output = R::Output;
+        }
+    };
+}
+
+signature!();
+signature!(A);
+signature!(A, B);
+signature!(A, B, C);

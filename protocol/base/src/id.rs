@@ -6,7 +6,6 @@ use core::str::FromStr;
 use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::NAME_BYTES_MAX;
@@ -35,7 +34,8 @@ pub enum IdError {
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, JsonSchema)]
+        #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+        #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
         #[serde(try_from = "String", into = "String")]
         pub struct $name(Arc<str>);
 
@@ -196,13 +196,14 @@ macro_rules! bytes32 {
             }
         }
 
-        impl JsonSchema for $name {
+        #[cfg(feature = "schemas")]
+        impl schemars::JsonSchema for $name {
             fn schema_name() -> std::borrow::Cow<'static, str> {
                 stringify!($name).into()
             }
 
             fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
-                String::json_schema(generator)
+                <String as schemars::JsonSchema>::json_schema(generator)
             }
         }
 
@@ -233,10 +234,8 @@ bytes32!(/// A release: the BLAKE3 hash of its header's bytes, signatures not in
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(
-            Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
-            JsonSchema,
-        )]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+        #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
         #[serde(transparent)]
         pub struct $name(pub u64);
 
@@ -337,19 +336,9 @@ impl FromStr for RolloutId {
 
 /// Maintenance of one server, identified by the log index of its request.
 #[derive(
-    Clone,
-    Copy,
-    Debug,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Default,
-    Serialize,
-    Deserialize,
-    JsonSchema,
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct MaintenanceId(pub LogIndex);
 

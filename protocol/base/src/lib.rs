@@ -5,6 +5,7 @@
 pub mod assertion;
 pub mod backoff;
 pub mod codec;
+pub mod collect;
 pub mod disk;
 pub mod failpoint;
 pub mod id;

@@ -3,7 +3,6 @@
 use core::fmt;
 use core::time::Duration;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Point in time on one machine's monotonic clock, in microseconds since an arbitrary start.
@@ -48,19 +47,9 @@ impl fmt::Debug for Instant {
 /// Wall-clock time, in seconds since 1970. Used only for expiry dates, freeze windows, jobs and the audit log; no
 /// duration is ever measured with it.
 #[derive(
-    Clone,
-    Copy,
-    Debug,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Default,
-    Serialize,
-    Deserialize,
-    JsonSchema,
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct UnixTime(pub u64);
 
 /// Returns the earlier of two timeouts, where `None` means never.

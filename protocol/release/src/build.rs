@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::origin::Origin;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{ChunkHash, GroupName, KeyId, ReleaseId, Sequence, ServiceName, Version};
 
 /// Text between a version and the number of its build, from the second one on.
 const SUFFIX: &str = "-build";
 
 /// Inputs of a build. The header of its release has them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct BuildRecord {
     /// Hash of the files before the build. `baton.toml` is one of them, and has the command.
     pub sources: ChunkHash,
@@ -27,7 +28,8 @@ pub struct BuildRecord {
 }
 
 /// Release, as a build for one group sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct EarlierBuild {
     /// Id of the release.
     pub id: ReleaseId,
@@ -97,7 +99,7 @@ impl Wish<'_> {
         };
         let numbered =
             own.filter_map(|it| Some((number_of(it.version.as_str(), version.as_str())?, it)));
-        let builds = BTreeMap::from_iter(numbered);
+        let builds = numbered.collect_map();
         if let Some(same) = builds.values().rev().find(|it| self.is_met_by(it)) {
             return Choice::Reuse(same);
         }

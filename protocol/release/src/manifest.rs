@@ -15,6 +15,7 @@ use crate::links;
 use baton_base::codec::Field;
 use baton_base::codec::or_first;
 use baton_base::codec::{self, DecodeError};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::ChunkHash;
 use baton_base::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX, MANIFEST_PIECES_MAX};
 use baton_base::path::{PathError, SafePath};
@@ -306,7 +307,7 @@ impl Manifest {
 
     /// Returns the index of each chunk in [`unique_chunks`](Self::unique_chunks).
     pub fn chunk_indexes(&self) -> BTreeMap<ChunkHash, u32> {
-        (0..).zip(&self.unique_chunks).map(|(index, chunk)| (chunk.hash, index)).collect()
+        (0..).zip(&self.unique_chunks).map(|(index, chunk)| (chunk.hash, index)).collect_map()
     }
 
     /// Returns the bytes of all files.

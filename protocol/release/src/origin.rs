@@ -1,10 +1,10 @@
 //! Origin of a release: the commit whose files it contains.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Commit from which a release was made. The publisher states it, and nobody checks it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Origin {
     /// Address of the repository, without credentials.
     pub repository: Option<String>,

@@ -7,7 +7,6 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use ipnet::IpNet;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use baton_base::text;
@@ -25,7 +24,8 @@ pub const LEAVES_WITHIN: Duration = Duration::from_secs(75);
 pub const RETURNS_WITHIN: Duration = Duration::from_secs(165);
 
 /// Outer balancer of a group.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Behind {
     /// Networks from which it connects. Only their word on a client's address and scheme counts.
     pub networks: BTreeSet<Network>,
@@ -61,11 +61,10 @@ impl Behind {
 }
 
 /// Range of IP addresses, such as `10.0.0.0/16`, or a single one.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
-pub struct Network(#[schemars(with = "String")] IpNet);
+pub struct Network(#[cfg_attr(feature = "schemas", schemars(with = "String"))] IpNet);
 
 impl FromStr for Network {
     type Err = String;

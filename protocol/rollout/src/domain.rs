@@ -3,7 +3,6 @@
 use core::fmt;
 use core::str::FromStr;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use baton_base::text;
@@ -15,7 +14,8 @@ pub const DOMAIN_BYTES_MAX: usize = 200;
 const LABEL_BYTES_MAX: usize = 63;
 
 /// Domain in small letters, such as `shop.example`. It has nothing that nginx, a shell or a path would interpret.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub struct Domain(String);
 

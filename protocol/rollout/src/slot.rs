@@ -3,7 +3,6 @@
 use core::fmt;
 use core::str::FromStr;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use baton_base::id::{GroupName, NodeName};
@@ -12,9 +11,8 @@ use baton_base::id::{GroupName, NodeName};
 const SECOND: &str = ":2";
 
 /// Place of an instance on its server. The slots take turns from one release to the next.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Slot {
     /// Slot that every server has.

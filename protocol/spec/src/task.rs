@@ -3,7 +3,6 @@
 use core::fmt;
 use core::time::Duration;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use baton_base::codec::Field;
@@ -21,7 +20,8 @@ pub struct TaskSpec {
 }
 
 /// Part of a task that servers without the release need, too.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct TaskTitle {
     /// Name of the task, unique in its release.
     pub name: TaskName,
@@ -29,12 +29,13 @@ pub struct TaskTitle {
     pub when: TaskTime,
     /// Whether the task runs once on each server, instead of once for the group.
     #[serde(default, with = "Field::<4>")]
-    #[schemars(with = "bool")]
+    #[cfg_attr(feature = "schemas", schemars(with = "bool"))]
     pub each_server: bool,
 }
 
 /// Time of a task in the rollout of its release.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum TaskTime {
     /// Before any server runs the release.

@@ -2,7 +2,6 @@
 
 use jiff::civil::DateTime;
 use jiff::{Timestamp, Zoned};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use baton_base::limits::NAME_BYTES_MAX;
@@ -10,7 +9,8 @@ use baton_base::time::UnixTime;
 
 /// Time zone of the freeze windows and the jobs. The log holds its rule, because servers may have different databases of time zones, and
 /// all of them must come to the same result.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct TimeZone {
     /// Name for people, such as `Europe/Berlin`.
     pub name: String,

@@ -2,6 +2,7 @@
 
 use crate::node::{Node, Owner};
 use crate::wire::Message;
+use baton_base::collect::CollectTree as _;
 use baton_base::disk::{Key, Write};
 use baton_base::id::{LogIndex, NodeId, VoterId};
 use baton_base::machine::Machine as _;
@@ -100,7 +101,7 @@ impl Node {
     pub(super) fn introduce(&mut self, now: Instant) {
         let fleet = self.replica.fleet();
         let allotted = fleet.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
-        let mut known: std::collections::BTreeMap<_, _> = allotted.collect();
+        let mut known: std::collections::BTreeMap<_, _> = allotted.collect_map();
         known.extend(fleet.voters().all());
         if let Some(voter) = &mut self.voter {
             voter.handle(now, consensus::Input::Introduce(known));

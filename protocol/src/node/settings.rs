@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::node::Node;
 use crate::node::event::Output;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::id::{GroupName, ReleaseId, RevisionId};
 use baton_base::level::Level;
@@ -107,7 +108,7 @@ impl Node {
             Arc::new(OpenRevision {
                 id,
                 vars: revision.vars.clone(),
-                variables: variables.collect(),
+                variables: variables.collect_map(),
             })
         };
         Offer {

@@ -5,6 +5,7 @@ use crate::node::event::{Note, Output};
 use crate::node::operations;
 use crate::node::requests::{Asker, OWN};
 use crate::wire::Message;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, RolloutId};
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
@@ -114,7 +115,7 @@ impl Node {
         }
         if desired_state {
             self.spread_offers();
-            let urgent = self.fleet().groups().values().filter_map(Group::returns_to).collect();
+            let urgent = self.fleet().groups().values().filter_map(Group::returns_to).collect_set();
             self.swarm.handle(now, swarm::Input::Urgent(urgent));
             let mut desired = DesiredState::of(self.replica.fleet(), self.config.node);
             if !self.config.gates.is_empty() {

@@ -35,3 +35,9 @@ fn the_crates_of_a_client_have_no_library_of_the_daemon() {
     let of_daemon = ["baton-host", "libp2p", "aws-lc-sys", "zbus", "redb", "netlink-sys"];
     assert_eq!(dependencies_among("baton-source", &of_daemon, &[]), [""; 0]);
 }
+
+#[test]
+fn mesh_depends_neither_on_baton_toml_nor_on_rollouts() {
+    let upper = ["baton-spec", "baton-release", "baton-rollout", "toml", "url", "http"];
+    assert_eq!(dependencies_among("baton-mesh", &upper, &[]), [""; 0]);
+}

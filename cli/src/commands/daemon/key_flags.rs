@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_host::config::{KEYS, Key, Shape};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
@@ -60,7 +61,7 @@ impl FromArgMatches for KeyFlags {
                 Some(values.map(String::as_str).collect::<Vec<_>>().join(","))
             }
         };
-        Ok(Self(keys().filter_map(|key| Some((key.name, value(key)?))).collect()))
+        Ok(Self(keys().filter_map(|key| Some((key.name, value(key)?))).collect_map()))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {

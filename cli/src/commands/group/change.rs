@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{GroupView, Status};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_base::level::Level;
 use baton_rollout::fleet::document::Document;
@@ -196,8 +197,9 @@ impl Change {
 /// Returns as much of a document as the preparation of servers with baton 0.5 needs.
 fn of_older_baton(group: &GroupName, view: Option<&GroupView>) -> DocumentView {
     let settings = view.map(|view| view.settings.clone()).unwrap_or_default();
-    let names =
-        |all: &BTreeSet<String>| all.iter().filter_map(|name| NodeName::read(name).ok()).collect();
+    let names = |all: &BTreeSet<String>| {
+        all.iter().filter_map(|name| NodeName::read(name).ok()).collect_set()
+    };
     let mut document = Document {
         servers: names(&settings.servers),
         balancers: names(&settings.balancers),

@@ -1,9 +1,9 @@
 //! `baton group convert`: replaces the adopted units of a group by units that baton writes.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use baton_api::exit::{Exit, Failed, Outcome};
+use baton_base::collect::CollectTree as _;
 use baton_base::level::Level;
 use baton_files::runnable::SERVICE_FILE;
 use baton_provision::conversion::{Proposal, Target, keys};
@@ -96,7 +96,7 @@ pub async fn run(shared: &Shared, Arguments { group, back, dry_run, yes }: Argum
     Yes::plain(yes || dry_run).agreement(None).ask(&plans)?;
 
     let mut servers =
-        BTreeMap::from_iter(turns.left.iter().cloned().zip(logins.into_iter().zip(proposals)));
+        turns.left.iter().cloned().zip(logins.into_iter().zip(proposals)).collect_map();
     let is_unfinished = |server: &String| {
         status
             .maintenance

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_api::exit::Failed;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_rollout::behind::Network;
 use baton_rollout::fleet::document::Document;
@@ -76,7 +77,7 @@ fn or_none<T: Spelled>(text: &str) -> Result<OrNone<T>, String> {
 }
 
 fn values<T: Clone + Ord>(given: &[OrNone<T>]) -> BTreeSet<T> {
-    given.iter().filter_map(|value| value.0.clone()).collect()
+    given.iter().filter_map(|value| value.0.clone()).collect_set()
 }
 
 fn parse_var(text: &str) -> Result<(String, String), String> {
@@ -131,7 +132,7 @@ impl Options {
     }
 
     pub fn vars(&self) -> BTreeMap<String, Option<String>> {
-        self.vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect()
+        self.vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect_map()
     }
 
     pub fn edit(&self, document: &mut Document, merge: Merge) -> Result<(), Failed> {

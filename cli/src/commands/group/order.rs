@@ -9,6 +9,7 @@ use baton_api::exit::{Exit, Failed};
 use baton_api::request::{ByPerson, GroupRequest};
 use baton_api::settings::{DefinitionRequest, SettingsRequest, SettingsView};
 use baton_api::view::ServiceState;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_rollout::fleet::document::Document;
 use baton_rollout::fleet::policy::PolicyChange;
@@ -114,7 +115,7 @@ impl Change {
         } else {
             // An earlier command may have named a balancer that has had no nginx.
             let is_new_site = after.site.default_server && !before.site.default_server;
-            unset.into_iter().filter(|_| is_new_site).chain(options.balancers()).collect()
+            unset.into_iter().filter(|_| is_new_site).chain(options.balancers()).collect_set()
         });
         let has_front = !fronts.is_empty()
             || options.site.are_given()

@@ -7,6 +7,7 @@ use baton_api::caller::person;
 use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::ByPerson;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -56,7 +57,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         .await?
         .into_iter()
         .filter(|node| node.groups.iter().any(|name| name == group.as_str()));
-    let mut servers = BTreeSet::from_iter(setups.into_keys().chain(members.map(|node| node.name)));
+    let mut servers = setups.into_keys().chain(members.map(|node| node.name)).collect_set();
     if let Some(view) = status.group(&group) {
         servers.extend(
             view.settings

@@ -6,6 +6,7 @@ use baton_api::exit::Failed;
 use baton_api::fix::Fix;
 use baton_api::settings::SettingsView;
 use baton_api::view::Status;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_base::level::Level;
 use baton_provision::preparation::{Blueprint, Role};
@@ -98,7 +99,7 @@ impl Proposal {
             .filter(|name| {
                 !self.preview.prepared.contains(name) && !is_silent(status, name.as_str())
             })
-            .collect()
+            .collect_set()
     }
 }
 
@@ -122,7 +123,9 @@ impl Change {
         let mut blueprint = Blueprint {
             settings: SettingsView::for_preparation(after),
             lines: own.clone(),
-            groups: Some(status.groups.iter().filter_map(|view| view.name.parse().ok()).collect()),
+            groups: Some(
+                status.groups.iter().filter_map(|view| view.name.parse().ok()).collect_set(),
+            ),
             takes_domains: preview
                 .removals
                 .iter()
@@ -367,7 +370,8 @@ impl Change {
             return Ok(());
         }
         let status = mesh.status().await?;
-        undo_on(shared, &status, group, &former.iter().map(NodeName::to_string).collect()).await;
+        undo_on(shared, &status, group, &former.iter().map(NodeName::to_string).collect_set())
+            .await;
         let sites = Vec::from_iter(
             after
                 .servers

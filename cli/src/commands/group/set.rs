@@ -1,12 +1,12 @@
 //! `baton group set`: edits the document of a group.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::settings::SettingsRequest;
 use baton_api::view::GroupView;
 use baton_api::wall_clock::since_1970;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, ServiceName};
 use baton_base::time::UnixTime;
 use baton_files::time_zone;
@@ -181,7 +181,7 @@ pub async fn run(shared: &Shared, arguments: SetArguments) -> Outcome {
     };
     let mut vars = arguments.options.vars();
     vars.extend(arguments.unset_vars.into_iter().map(|name| (name, None)));
-    let unkept = BTreeSet::from_iter(arguments.unset_persist.iter().map(|path| kept_path(path)));
+    let unkept = arguments.unset_persist.iter().map(|path| kept_path(path)).collect_set();
     let source = Source::Set(Box::new(policy.clone()), unkept.clone());
     let change = Change::new(group, source, arguments.options, arguments.approval);
     let report = async |change: &Change, Applied { proposal, lines, served, .. }| {

@@ -135,10 +135,9 @@ impl Visit {
             self.server.run(&self.line, Input::Nothing)?,
             format!("{} is back in service", self.name),
         );
-        let errors = ended
-            .stderr
-            .lines()
-            .filter(|line| serde_json::from_str::<MaintenanceView>(line).is_err() && *line != back);
+        let errors = ended.stderr.lines().filter(|line| {
+            serde_json::from_slice::<MaintenanceView>(line.as_bytes()).is_err() && *line != back
+        });
         let lines = ended.stdout.lines().chain(errors).map(|line| format!("{}: {line}", self.name));
         Ok((ended.succeeded, Vec::from_iter(lines).join("\n")))
     }

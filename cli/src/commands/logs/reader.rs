@@ -8,6 +8,7 @@ use baton_api::client::Client;
 use baton_api::exit::Failed;
 use baton_api::output::{OutputLine, OutputPage, OutputQuery};
 use baton_api::remote_request::RemoteOutputRequest;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::fleet::output_pass::OutputPass;
 use baton_service::output::{LINES_MAX, USUAL_LINES, label};
@@ -115,7 +116,7 @@ impl Reader {
             .chain(&status.node)
             .filter(|name| !names.is_empty() && !names.contains(name))
             .cloned()
-            .collect();
+            .collect_set();
         names.extend(self.helpers.clone());
         Ok(names)
     }

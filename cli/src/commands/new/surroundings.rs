@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use baton_api::exit::Failed;
+use baton_base::collect::CollectTree as _;
 use baton_source::definition::service_of;
 use baton_source::project::setup::{self, free_name};
 
@@ -76,7 +77,10 @@ impl Surroundings {
             None => format!("ssh -t {name} sudo"),
         };
         self.mesh = setup::Mesh {
-            as_root: nodes.iter().map(|node| (node.name.clone(), as_root(&node.name))).collect(),
+            as_root: nodes
+                .iter()
+                .map(|node| (node.name.clone(), as_root(&node.name)))
+                .collect_map(),
             // An older baton does not know the question. The ports of the groups then have to do.
             listening: mesh.take(Step::ListeningPorts).await.unwrap_or_default(),
             nodes,
@@ -95,7 +99,7 @@ impl Surroundings {
         let (own, all) =
             (projects::find_for(&self.directory, shared.mesh.as_ref())?, projects::all()?);
         let is_known = own.is_some();
-        let meshes = BTreeSet::from_iter(all.values().map(|project| &project.name));
+        let meshes = all.values().map(|project| &project.name).collect_set();
         let is_server = shared.socket_path().exists();
         let only = all.values().next().filter(|it| {
             meshes.len() == 1 && !is_server && (shared.mesh.is_none() || shared.mesh == it.name)
@@ -105,8 +109,9 @@ impl Surroundings {
             !self.directory.starts_with(directory)
                 && project.as_ref().is_some_and(|it| it.name == other.name)
         });
-        self.neighbors =
-            others.filter_map(|(directory, _)| Some(service_of(directory)?.to_string())).collect();
+        self.neighbors = others
+            .filter_map(|(directory, _)| Some(service_of(directory)?.to_string()))
+            .collect_set();
         let name = project.as_ref().and_then(|project| project.name.clone());
         let laptop = if is_named { Laptop::find(shared)? } else { project.map(Laptop::of) };
         if let Some(laptop) = laptop.as_ref().filter(|_| !is_known) {

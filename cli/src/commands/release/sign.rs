@@ -6,7 +6,6 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::bytes;
 use baton_base::id::{ServiceName, Version};
 use baton_deploy::signed::{NewRelease, SignedRelease, signer};
-use baton_release::header::ReadHeader as _;
 use baton_source::Source;
 use clap::builder::ArgPredicate;
 use serde::Serialize;

@@ -42,7 +42,7 @@ impl Connected {
         if present.is_none() {
             let ended = remote.run(&format!("exec baton init {name} -o json"), Input::Nothing)?;
             // The key is never shown again, also if the daemon then fails to start.
-            serde_json::from_str(&ended.stdout)
+            serde_json::from_slice(ended.stdout.as_bytes())
                 .iter()
                 .for_each(|it: &Founded| it.show(shared.output, &remote.host));
             if !ended.succeeded {

@@ -100,7 +100,7 @@ pub fn status(server: &Remote) -> Result<Option<Status>, Failed> {
     if !ended.succeeded {
         return Err(Failed::error(format!("{}: {}", server.host, last_line(&ended.stderr))));
     }
-    Ok(serde_json::from_str(&ended.stdout).ok())
+    Ok(serde_json::from_slice(ended.stdout.as_bytes()).ok())
 }
 
 /// Returns the name that a server has in its mesh.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Bytes, Incoming};
@@ -15,13 +16,12 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use remote::RemoteServer;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
 use super::problem::Problem;
 use super::request::After;
-use super::routes::{self, Route};
+use super::routes::{self, Decode, Route};
 use crate::exit::Failed;
 use crate::systemctl::runs_daemon_for;
 use baton_files::paths::DATA_DIR;
@@ -63,28 +63,42 @@ impl Client {
     }
 
     /// Makes a call. `path` is that of the route, with the values of its parameters.
-    pub(super) async fn call<I: Serialize, A: DeserializeOwned>(
+    pub(super) async fn call<I: Serialize, A>(
         &self,
         route: Route<I, A>,
         path: &str,
         input: &I,
     ) -> Result<A, Failed> {
-        let request = || request(route.method.clone(), path, input);
-        let socket = match self {
-            Self::Local(socket) => socket,
-            Self::Remote(server) => return server.ask(request()?).await?.decode(),
-        };
-        let mut attempts = 1..if route.is_repeatable() { ATTEMPTS_MAX } else { 1 };
-        loop {
-            let (stream, request) = (connect(socket).await?, request()?);
-            let exchange = async {
-                read(begin(stream).await?.send_request(request).await.map_err(lost)?).await
+        let (path, body) = encode(&route.method, path, input)?;
+        self.exchange(&route.method, path, body, route.is_repeatable()).await?.decode(route.decode)
+    }
+
+    /// Sends a request. Without the box, each crate that makes a call would compile its own HTTP client.
+    fn exchange<'a>(
+        &'a self,
+        method: &'a Method,
+        path: String,
+        body: Bytes,
+        is_repeatable: bool,
+    ) -> BoxFuture<'a, Result<Answer, Failed>> {
+        Box::pin(async move {
+            let request = || request(method.clone(), &path, body.clone());
+            let socket = match self {
+                Self::Local(socket) => socket,
+                Self::Remote(server) => return server.ask(request()?).await,
             };
-            match exchange.await {
-                Err(_) if attempts.next().is_some() => tokio::time::sleep(CONNECT_EVERY).await,
-                answer => return answer?.decode(),
+            let mut attempts = 1..if is_repeatable { ATTEMPTS_MAX } else { 1 };
+            loop {
+                let (stream, request) = (connect(socket).await?, request()?);
+                let exchange = async {
+                    read(begin(stream).await?.send_request(request).await.map_err(lost)?).await
+                };
+                match exchange.await {
+                    Err(_) if attempts.next().is_some() => tokio::time::sleep(CONNECT_EVERY).await,
+                    answer => return answer,
+                }
             }
-        }
+        })
     }
 
     /// Follows the events. The answer has server-sent events, and does not end.
@@ -93,7 +107,8 @@ impl Client {
             return Err(Failed::refused("run this command on a server"));
         };
         let Route { method, path, .. } = routes::event_stream();
-        let response = send(socket, request(method, path, query)?).await?;
+        let (target, body) = encode(&method, path, query)?;
+        let response = send(socket, request(method, &target, body)?).await?;
         let status = response.status();
         status
             .is_success()
@@ -102,14 +117,17 @@ impl Client {
     }
 }
 
-fn request(method: Method, path: &str, input: &impl Serialize) -> Result<Request<Body>, Failed> {
-    let (path, body) = if method == Method::GET {
-        let query = serde_urlencoded::to_string(input).map_err(Failed::error)?;
-        (if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }, Vec::new())
-    } else {
-        (path.to_owned(), serde_json::to_vec(input).map_err(Failed::error)?)
-    };
-    let body = Full::new(Bytes::from(body));
+/// Returns the path with its query, and the body.
+fn encode(method: &Method, path: &str, input: &impl Serialize) -> Result<(String, Bytes), Failed> {
+    if method != Method::GET {
+        return Ok((path.to_owned(), serde_json::to_vec(input).map_err(Failed::error)?.into()));
+    }
+    let query = serde_urlencoded::to_string(input).map_err(Failed::error)?;
+    Ok((if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }, Bytes::new()))
+}
+
+fn request(method: Method, path: &str, body: Bytes) -> Result<Request<Body>, Failed> {
+    let body = Full::new(body);
     Request::builder()
         .method(method)
         .uri(path)
@@ -164,17 +182,21 @@ async fn read(response: Response<Incoming>) -> Result<Answer, Failed> {
 
 impl Answer {
     /// Decodes the answer, or the error that it reports.
-    fn decode<T: DeserializeOwned>(&self) -> Result<T, Failed> {
-        if self.status.is_success() {
-            return serde_json::from_slice(&self.bytes).map_err(Failed::error);
+    fn decode<T>(&self, decode: Decode<T>) -> Result<T, Failed> {
+        match self.status.is_success() {
+            true => decode(&self.bytes).map_err(Failed::error),
+            false => Err(self.error()),
         }
-        Err(match serde_json::from_slice::<Problem>(&self.bytes) {
+    }
+
+    fn error(&self) -> Failed {
+        match serde_json::from_slice::<Problem>(&self.bytes) {
             Ok(problem) => problem.into(),
             Err(_) => {
                 let text = String::from_utf8_lossy(&self.bytes);
                 Failed::error(format!("{}: {text}", self.status))
             }
-        })
+        }
     }
 }
 

@@ -14,7 +14,6 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::Request;
 use hyper::body::{Bytes, Frame};
 use hyper::client::conn::http1::SendRequest;
-use serde::de::DeserializeOwned;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::Mutex;
@@ -90,7 +89,7 @@ impl RemoteServer {
     }
 
     /// Sends a file as the body of a POST request. `progress` gets the bytes that are sent, and the size of the file.
-    pub async fn send_file<A: DeserializeOwned>(
+    pub async fn send_file<A>(
         &self,
         route: Route<FileBody, A>,
         file: &Path,
@@ -118,7 +117,7 @@ impl RemoteServer {
             .header("content-length", length)
             .body(BodyExt::boxed(StreamBody::new(pieces)))
             .map_err(Failed::error)?;
-        self.send(request).await?.decode()
+        self.send(request).await?.decode(route.decode)
     }
 
     /// Connects to the first server that answers and belongs to the mesh.
@@ -136,10 +135,10 @@ impl RemoteServer {
     async fn open_to(&self, address: &str) -> Result<SendRequest<Body>, Failed> {
         let (node, stream) = (self.connect)(address, &self.signer).await?;
         let mut sender = begin(stream).await?;
-        let Route { method, path, .. } = routes::member();
-        let request = request(method, path, &())?;
+        let Route { method, path, decode, .. } = routes::member();
+        let request = request(method, path, Bytes::new())?;
         let answer = read(sender.send_request(request).await.map_err(lost)?).await?;
-        let certificate: Certificate = answer.decode().map_err(|failed| Failed {
+        let certificate: Certificate = answer.decode(decode).map_err(|failed| Failed {
             message: format!("{address}: {}", failed.message),
             ..failed
         })?;

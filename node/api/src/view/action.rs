@@ -1,13 +1,13 @@
 //! Orders that fit the present state of a rollout, each with what it will do.
 
 use baton_rollout::fleet::command::Order;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{RolloutState, RolloutView};
 
 /// Order that a person can give now.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Action {
     /// Order to give.
     pub order: Order,

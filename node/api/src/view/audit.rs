@@ -1,11 +1,11 @@
 //! Audit log.
 
 use baton_protocol::node::Node;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Entry of the audit log.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct AuditView {
     /// Index in the replicated log.
     pub index: u64,

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use baton_rollout::fleet::policy::Strategy;
 use baton_rollout::slot::Slot;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Group, as a load balancer in front of it needs to know it.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct BalancerView {
     /// Name of the group.
     pub group: String,
@@ -46,7 +46,8 @@ pub struct BalancerView {
 }
 
 /// Slot of a group member, as a server of a load balancer.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct BalancerServer {
     /// Name of the server: that of its node, with `:2` for the second slot.
     pub name: String,

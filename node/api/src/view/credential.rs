@@ -2,11 +2,11 @@
 
 use baton_mesh::trust::credential::{Credential, Permission, Scope};
 use baton_protocol::node::Node;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Credential of a key.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct CredentialView {
     /// Name of the key.
     pub name: String,

@@ -1,10 +1,10 @@
 //! Data of users that one server holds.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Data of users on a server. baton copies none of it to other servers.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ServerData {
     /// Whether the server has answered. Otherwise the places are those that its groups keep, and may be empty.
     pub has_answered: bool,

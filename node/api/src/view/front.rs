@@ -1,18 +1,19 @@
 //! State of the balancers in front of a group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_rollout::fleet::balancers::Urgency;
 use baton_rollout::fleet::group::Group;
 use baton_rollout::fleet::proxies::ProxyRestart;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Balancers of a group that need attention, and their certificates.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct FrontView {
     /// Balancers that cannot be read, each with the reason and the remedy; known to the leader alone.
@@ -36,7 +37,8 @@ pub struct FrontView {
 }
 
 /// Certificate of one domain on one balancer.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct CertificateView {
     /// Server of the balancer.
     pub balancer: String,
@@ -83,7 +85,7 @@ impl FrontView {
         }
         let report = |node| this.coordinator()?.evidence().service(now, fleet, name, node);
         let site = this.coordinator().and_then(|leader| leader.evidence().site(name, group));
-        let lacking = BTreeSet::from_iter(group.lacking_proxies().map(|node| fleet.called(node)));
+        let lacking = group.lacking_proxies().map(|node| fleet.called(node)).collect_set();
         let has_old_site = |node: &&NodeId| {
             let report =
                 this.coordinator().and_then(|leader| leader.evidence().fresh(now, fleet, **node));
@@ -91,9 +93,7 @@ impl FrontView {
         };
         let with_old_site = group.members.keys().chain(&group.watchers).filter(has_old_site);
         Self {
-            old_sites: Vec::from_iter(BTreeSet::from_iter(
-                with_old_site.map(|node| fleet.called(*node)),
-            )),
+            old_sites: Vec::from_iter(with_old_site.map(|node| fleet.called(*node)).collect_set()),
             is_https: !group.domains().is_empty() || site.is_some_and(|site| site.is_https),
             lacking_proxies: Vec::from_iter(lacking),
             proxy_restart: group.proxy_restart(),
@@ -101,7 +101,7 @@ impl FrontView {
                 .counted()
                 .filter_map(report)
                 .any(|it| it.is_checked_as_whole),
-            unread: unread.collect(),
+            unread: unread.collect_map(),
             off: state.off.iter().map(|it| fleet.called(*it)).collect(),
             lost: state.lost.iter().map(ToString::to_string).collect(),
             certificates,

@@ -1,8 +1,9 @@
 //! A group, with its policy and the state of its servers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, NodeId};
 use baton_base::time::{Instant, UnixTime};
 use baton_protocol::node::Node;
@@ -15,7 +16,6 @@ use baton_rollout::fleet::health::AlarmKind;
 use baton_rollout::fleet::policy::{OnFailure, Policy, Strategy};
 use baton_rollout::fleet::settings::newcomers::Lack;
 use baton_rollout::fleet::suspension::SuspensionKind;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::front::FrontView;
@@ -29,7 +29,8 @@ use crate::settings::SettingsView;
 use crate::wall_clock::since_1970;
 
 /// A group.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct GroupView {
     /// Name of the group.
     pub name: String,
@@ -165,7 +166,8 @@ pub struct GroupView {
 }
 
 /// Rules for rollouts on a group, beside its cap. `baton group set` changes them.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct PolicyView {
     /// Whether half of the members or more may be down at once.
     pub allow_half: bool,
@@ -255,29 +257,31 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             let changed = member.outdated.as_ref()?;
             Some(format!("{} ({changed})", fleet.called(*node)))
         });
-        let outdated: BTreeSet<_> = outdated.collect(); // by name, as people expect
+        let outdated = outdated.collect_set(); // by name, as people expect
         let switched_off = group.members.keys().filter_map(|node| {
             let service = evidence?.service(now, fleet, group_name, *node)?;
             let Condition::SwitchedOff { reason } = &service.condition else { return None };
             Some((fleet.called(*node), format!("{} is {reason}", fleet.called(*node))))
         });
-        let stopped = BTreeMap::from_iter(switched_off);
+        let stopped = switched_off.collect_map();
         let failed_workers = group.members.keys().filter_map(|node| {
             let reason =
                 evidence?.service(now, fleet, group_name, *node)?.worker_failure.as_ref()?;
             Some((fleet.called(*node), reason.lines().next()?.to_owned()))
         });
-        let worker_failures = BTreeMap::from_iter(failed_workers);
+        let worker_failures = failed_workers.collect_map();
         let balanced = evidence.into_iter().flat_map(|evidence| {
             group.watchers.iter().flat_map(move |watcher| {
                 evidence.balanced(now, fleet, (group_name, group), *watcher)
             })
         });
-        let settling = BTreeSet::from_iter(balanced.filter_map(|(id, server, service)| {
-            let is_settling =
-                matches!(service?.0.condition, Condition::Settling | Condition::Unseen);
-            (server.sends && is_settling).then_some(id.node)
-        }));
+        let settling = balanced
+            .filter_map(|(id, server, service)| {
+                let is_settling =
+                    matches!(service?.0.condition, Condition::Settling | Condition::Unseen);
+                (server.sends && is_settling).then_some(id.node)
+            })
+            .collect_set();
         let foreign_ports = group.members.keys().filter_map(|node| {
             let warning = evidence?.service(now, fleet, group_name, *node)?.foreign_port.clone()?;
             Some((fleet.called(*node), warning))
@@ -293,7 +297,7 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
                 .into_iter()
                 .filter(|node| !it.is_in_use(now, fleet, (group_name, group), *node));
             let reason = |node| it.reason_for_absence(now, fleet, group_name, node);
-            out.map(|node| (fleet.called(node), reason(node))).collect::<BTreeMap<_, _>>()
+            out.map(|node| (fleet.called(node), reason(node))).collect_map()
         });
         let mut other_versions = BTreeMap::new();
         for release in group.members.values().filter_map(|member| member.running) {
@@ -333,7 +337,7 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
         });
         let unadmitted = group.members.keys().filter(|node| fleet.is_shut_out(group_name, **node));
         GroupView {
-            states: states.collect(),
+            states: states.collect_map(),
             suspensions: suspension::suspensions(group),
             lags: evidence
                 .map(|evidence| suspension::lags(now, fleet, evidence, (group_name, group)))
@@ -342,20 +346,20 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
                 .and_then(|evidence| suspension::once(now, fleet, evidence, (group_name, group))),
             obstacles: obstacles(this, now, (group_name, group)),
             settings: SettingsView::of(fleet, group),
-            overrides: overrides.collect(),
+            overrides: overrides.collect_map(),
             unadmitted: unadmitted.map(|node| fleet.called(*node)).collect(),
             alarms: group
                 .health
                 .alarms
                 .iter()
                 .map(|it| (*it.0, fleet.describe_alarm(group_name, group, it)))
-                .collect(),
+                .collect_map(),
             traffic: traffic::recent(this, now, (group_name, group)),
             blind_spot: evidence
                 .and_then(|it| it.uncounted(now, fleet, (group_name, group)))
                 .or_else(|| traffic::blind_spot(fleet, group, is_counted).map(str::to_owned))
                 .filter(|_| counted > 0),
-            foreign_ports: foreign_ports.collect(),
+            foreign_ports: foreign_ports.collect_map(),
             trouble: evidence.and_then(|it| it.trouble(now, fleet, (group_name, group))),
             half_given_back: half_given_back.map(|node| fleet.called(*node)).collect(),
             has_http_check: evidence.is_some_and(|it| it.has_http_check(now, fleet, group_name)),
@@ -366,7 +370,7 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
                 .collect(),
             orphaned_permits: orphaned
                 .map(|it| (it.id.to_string(), fleet.called(it.node)))
-                .collect(),
+                .collect_map(),
             failed_transfers: failed_transfers.collect(),
             job_problems: jobs.iter().filter_map(|job| job.problem(wall)).collect(),
             last_rollout: rollout_summary(this, now, group_name, None),
@@ -383,7 +387,7 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
                 .members
                 .keys()
                 .filter_map(|node| fleet.lack(group, *node).map(|lack| (fleet.called(*node), lack)))
-                .collect(),
+                .collect_map(),
             name: group_name.to_string(),
             service: group.service.as_ref().map(ToString::to_string),
             version: group.stable.map(|release| fleet.version_of(release)),
@@ -413,7 +417,11 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             obstacle: limit.err().map(|error| error.to_string()),
             permits: fleet.disrupted(group_name, group).len(),
             rollout: group.rollouts.last().map(|rollout| phase_and_reason(&rollout.phase).0),
-            watchers: BTreeSet::from_iter(group.watchers.iter().map(|node| fleet.called(*node)))
+            watchers: group
+                .watchers
+                .iter()
+                .map(|node| fleet.called(*node))
+                .collect_set()
                 .into_iter()
                 .collect(),
             front: FrontView::of(this, now, (group_name, group)),

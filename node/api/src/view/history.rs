@@ -6,13 +6,13 @@ use baton_rollout::fleet::Fleet;
 use baton_rollout::fleet::group::Group;
 use baton_rollout::fleet::rollout::Rollout;
 use baton_rollout::fleet::task::{Task, TaskOutcome};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::rollout::{RolloutState, phase_and_reason};
 
 /// Rollout in the history of a group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct PastRollout {
     /// Id of the rollout.
     pub id: String,

@@ -8,11 +8,11 @@ use baton_rollout::fleet::Fleet;
 use baton_rollout::fleet::group::Group;
 use baton_rollout::fleet::job::{Job, OpenRun, PastRun, RunResult};
 use baton_rollout::fleet::task::TaskOutcome;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Scheduled job of a group.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct JobView {
     /// Group that runs the job.
     pub group: String,
@@ -31,7 +31,8 @@ pub struct JobView {
 }
 
 /// Time that a schedule names.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ScheduledTime {
     /// Seconds since 1970.
     pub at: UnixTime,
@@ -40,7 +41,8 @@ pub struct ScheduledTime {
 }
 
 /// Run of a job, or several that were missed together.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct RunView {
     /// Time at which the run was due; of several, the first.
     pub due: ScheduledTime,
@@ -57,7 +59,8 @@ pub struct RunView {
 }
 
 /// State of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum RunState {
     /// A server runs the job, or is about to.

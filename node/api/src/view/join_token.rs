@@ -4,13 +4,13 @@ use baton_base::id::KeyId;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_protocol::node::Node;
 use baton_rollout::fleet::join_token::KnownToken;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::credential::names;
 
 /// Join token, without the secret that admits servers.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct TokenView {
     /// Public key of the token, which is its id.
     pub token: String,

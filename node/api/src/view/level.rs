@@ -3,13 +3,13 @@
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 use baton_protocol::node::{Node, Outlook};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::words::{by_name, named};
 
 /// Level of the mesh: the formats and rules that all of its servers use.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LevelView {
     /// Level of the mesh.

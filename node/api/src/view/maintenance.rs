@@ -10,11 +10,11 @@ use baton_rollout::coordinator::Coordinator;
 use baton_rollout::coordinator::maintenance::judge;
 use baton_rollout::fleet::Fleet;
 use baton_rollout::fleet::maintenance::{Maintenance, MaintenanceKind, WorkState};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Maintenance of one server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct MaintenanceView {
     /// Id of the maintenance.
     pub id: MaintenanceId,
@@ -101,7 +101,8 @@ impl fmt::Display for MaintenanceView {
 }
 
 /// State of a maintenance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum MaintenanceState {
     /// The server is in service, until the caps have room for it.

@@ -3,6 +3,7 @@
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_mesh::trust::certificate::{MemberRole, ServerRights};
@@ -10,7 +11,6 @@ use baton_protocol::node::Node;
 use baton_rollout::fleet::Fleet;
 use baton_rollout::fleet::group::Group;
 use baton_rollout::fleet::roster::Member;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::group::{GroupView, groups, is_quarantined};
@@ -23,7 +23,8 @@ use crate::finding::Finding;
 use crate::health::{FollowerState, LocalSetup, LostFollower};
 
 /// The mesh, as one node sees it.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Status {
     /// Name of the mesh; `None` until the node has joined it.
     pub mesh: Option<String>,
@@ -124,7 +125,8 @@ impl Status {
 }
 
 /// Address at which no node is reached.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct UnreachableView {
     /// `host:port`.
     pub address: String,
@@ -145,7 +147,8 @@ impl fmt::Display for UnreachableView {
 }
 
 /// A member.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct NodeView {
     /// Name of the node.
     pub name: String,
@@ -198,9 +201,9 @@ pub fn status(this: &Node, now: Instant) -> Status {
         uncleared: fleet
             .uncleared_groups()
             .map(|(name, left)| {
-                (name.to_string(), left.iter().map(|it| fleet.called(*it)).collect())
+                (name.to_string(), left.iter().map(|it| fleet.called(*it)).collect_set())
             })
-            .collect(),
+            .collect_map(),
         applied: fleet.applied().0,
         has_left: fleet.has_left(this.id()),
         log_floor: this.log_floor().0,
@@ -209,7 +212,7 @@ pub fn status(this: &Node, now: Instant) -> Status {
         followers: Vec::new(),
         silent: this.coordinator().map(|leader| {
             let silent = leader.evidence().silent(now, fleet).into_iter();
-            silent.map(|it| fleet.called(it.node)).collect::<BTreeSet<_>>().into_iter().collect()
+            silent.map(|it| fleet.called(it.node)).collect_set().into_iter().collect()
         }),
         spreading: spreading(this, now),
         undelivered: Vec::new(),
@@ -226,7 +229,7 @@ pub fn status(this: &Node, now: Instant) -> Status {
 /// Returns those of the `failed` addresses, each with its reason, whose nodes have no other connection to this
 /// node.
 pub fn unreachable(this: &Node, failed: Vec<(String, String)>) -> Vec<UnreachableView> {
-    let (fleet, connected): (_, BTreeSet<_>) = (this.fleet(), this.connected().collect());
+    let (fleet, connected): (_, BTreeSet<_>) = (this.fleet(), this.connected().collect_set());
     let owner = |address: &str| {
         let has = |member: &Member| member.addresses.iter().any(|it| it.as_str() == address);
         fleet.members().iter().find(|(_, member)| has(member)).map(|(node, _)| *node)
@@ -246,7 +249,7 @@ pub fn unreachable(this: &Node, failed: Vec<(String, String)>) -> Vec<Unreachabl
 /// Returns the members.
 pub fn nodes(this: &Node) -> Vec<NodeView> {
     let fleet = this.fleet();
-    let connected: BTreeSet<_> = this.connected().collect();
+    let connected = this.connected().collect_set();
     let view = |(node, member): (&NodeId, &Member)| NodeView {
         name: member.name.to_string(),
         id: node.to_string(),

@@ -1,14 +1,14 @@
 //! Notices: what is wrong, what is happening, and what a person should know. The rules are in `monitor/rules/`.
 
 use baton_rollout::coordinator::users::Trouble;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Status, named};
 use crate::fix::Reader;
 
 /// Sentence about the mesh, with the command that helps.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Notice {
     /// Importance of the notice.
     pub level: Level,
@@ -17,9 +17,8 @@ pub struct Notice {
 }
 
 /// Importance of a notice.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Level {
     /// A person should act.

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_rollout::agent::report::Condition;
 use baton_rollout::fleet::group::{Group, Standing};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Reason why a new member does not serve.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Obstacle {
     /// Description, with the last lines of a service that has ended.
     pub cause: String,
@@ -20,7 +21,8 @@ pub struct Obstacle {
 }
 
 /// Chance that an obstacle passes by itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Outlook {
     /// The service still has time to get ready.
@@ -52,5 +54,5 @@ pub(super) fn obstacles(
         Some(Obstacle { cause: service.condition.cause()?.to_owned(), outlook })
     };
     let new = group.members.iter().filter(|(_, it)| it.standing == Standing::New);
-    new.filter_map(|(node, _)| Some((fleet.called(*node), obstacle(*node)?))).collect()
+    new.filter_map(|(node, _)| Some((fleet.called(*node), obstacle(*node)?))).collect_map()
 }

@@ -11,7 +11,6 @@ use baton_rollout::agent::report::{Condition, Report};
 use baton_rollout::fleet::group::{Group, Standing};
 use baton_rollout::fleet::permit::Purpose;
 use baton_rollout::fleet::roster::Member;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{AuditView, GroupView, PastRollout, Status, audit, past_rollouts, status};
@@ -20,7 +19,8 @@ use super::{AuditView, GroupView, PastRollout, Status, audit, past_rollouts, sta
 const LATEST_MAX: usize = 200;
 
 /// The mesh with all its servers and its recent past.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Overview {
     /// State of the mesh and its groups.
     pub status: Status,
@@ -33,7 +33,8 @@ pub struct Overview {
 }
 
 /// Member, with the state of its services.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ServerView {
     /// Name of the server.
     pub name: String,
@@ -46,7 +47,8 @@ pub struct ServerView {
 }
 
 /// Service of one group on one server.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ServiceView {
     /// Group of the service.
     pub group: String,
@@ -61,9 +63,8 @@ pub struct ServiceView {
 }
 
 /// State of a service.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ServiceState {
     /// The service is proven to serve.

@@ -3,11 +3,11 @@
 use baton_protocol::node::Node;
 use baton_rollout::fleet::maintenance::WorkState;
 use baton_rollout::fleet::permit::{Permit, PermitKind, Purpose};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Open permit.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct PermitView {
     /// Id of the permit.
     pub id: String,
@@ -23,7 +23,8 @@ pub struct PermitView {
 }
 
 /// Purpose of a permit.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(tag = "purpose", rename_all = "kebab-case")]
 pub enum PurposeView {
     /// Step of a rollout.

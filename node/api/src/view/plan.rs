@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName};
 use baton_base::level::Level;
 use baton_base::time::{Instant, UnixTime};
@@ -21,7 +22,6 @@ use baton_rollout::released_text::{self, NO_READER};
 use baton_rollout::slot::SideBySide;
 use baton_spec::service::ServiceSpec;
 use baton_spec::task::TaskTitle;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::find_release;
@@ -47,7 +47,8 @@ impl ReleaseTraits {
 }
 
 /// Preview of a rollout.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Plan {
     /// Group to roll out.
     pub group: String,
@@ -178,7 +179,8 @@ impl Plan {
 }
 
 /// Stage of a planned rollout.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct PlannedStage {
     /// Number of servers that run the release at the end of the stage.
     pub servers: usize,
@@ -187,7 +189,8 @@ pub struct PlannedStage {
 }
 
 /// Release to roll out.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub enum Planned {
     /// No release that is known yet.
     Nothing,
@@ -305,7 +308,7 @@ pub fn plan(
         plan.starting = unavailable.iter().filter(starts).map(|node| fleet.called(*node)).collect();
         plan.unavailable = Some(unavailable.into_iter().map(|node| fleet.called(node)).collect());
         let kept = group.present().filter_map(service).flat_map(|it| &it.files.persist);
-        let kept: BTreeSet<_> = kept.filter(|_| group.present().count() > 1).collect();
+        let kept = kept.filter(|_| group.present().count() > 1).collect_set();
         plan.warnings.extend(single_migration(&plan.tasks, &kept));
         plan.own_files = kept.into_iter().filter(|_| group.stable.is_none()).cloned().collect();
     }

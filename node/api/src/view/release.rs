@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId};
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::{ObjectId, Part};
 use baton_protocol::node::Node;
 use baton_release::header::Header;
 use baton_release::origin::Origin;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A release.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ReleaseView {
     /// Id of the release.
     pub id: String,
@@ -43,7 +44,8 @@ pub struct ReleaseView {
 }
 
 /// Transfer progress of one release on this node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Transfer {
     /// Id of the release.
     pub release: String,
@@ -74,7 +76,8 @@ pub struct Transfer {
 }
 
 /// Release that a person has asked this node to fetch.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Fetch {
     /// Progress so far.
     pub transfer: Transfer,
@@ -83,7 +86,8 @@ pub struct Fetch {
 }
 
 /// Release that was seeded.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SeededView {
     /// Id of the release.
     pub release: String,
@@ -105,7 +109,8 @@ pub struct SeededView {
 }
 
 /// Directory that is being made into a release on this node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SeedView {
     /// Path of the directory.
     pub source: String,
@@ -128,7 +133,7 @@ pub fn releases(this: &Node) -> Vec<ReleaseView> {
     let library = this.agent().library();
     let here = library.headers().map(|(signed, header)| (signed.id(), header.clone()));
     let registered = fleet.releases().iter().map(|(id, release)| (*id, release.header.clone()));
-    let all: BTreeMap<_, _> = here.chain(registered).collect();
+    let all = here.chain(registered).collect_map();
     let held_by = |release| {
         let holders = this.coordinator()?.evidence().holders(release);
         let mut names: Vec<_> = holders.map(|node| fleet.called(node)).collect();
@@ -156,7 +161,7 @@ pub fn releases(this: &Node) -> Vec<ReleaseView> {
 /// Returns the transfer progress of each release on this node.
 pub fn transfers(this: &Node) -> Vec<Transfer> {
     let library = this.agent().library();
-    let troubles: BTreeMap<_, _> = library.troubles().collect();
+    let troubles = library.troubles().collect_map();
     let view = |(signed, header): (&SignedHeader, &Header)| {
         let release = signed.id();
         let mut transfer = Transfer {

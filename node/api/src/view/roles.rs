@@ -10,11 +10,11 @@ use baton_rollout::fleet::Fleet;
 use baton_rollout::fleet::group::Group;
 use baton_rollout::fleet::roster::Member;
 use baton_rollout::fleet::settings::definition::Builder;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Roles of a server.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Roles {
     /// Role in the mesh.
     pub role: MemberRole,

@@ -14,7 +14,6 @@ use baton_rollout::fleet::switch::SwitchStep;
 use baton_rollout::fleet::task::{Task, TaskOutcome};
 use baton_rollout::slot::Slot;
 use baton_spec::task::TaskTime;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::action::{Action, actions};
@@ -24,7 +23,8 @@ use super::spread::{Spread, spread};
 use super::traffic::{self, ErrorGuardView, RolloutTraffic};
 
 /// A rollout.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct RolloutView {
     /// Id of the rollout.
     pub id: String,
@@ -149,7 +149,8 @@ pub struct RolloutView {
 }
 
 /// Gate of a rollout's current stage.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct GateView {
     /// Name of the gate.
     pub name: String,
@@ -175,7 +176,8 @@ impl GateView {
 }
 
 /// Result of a gate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum GateState {
     /// The first measurement runs.
@@ -195,7 +197,8 @@ impl fmt::Display for GateState {
 }
 
 /// Task of a rollout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct TaskView {
     /// Name of the task.
     pub name: String,
@@ -210,7 +213,8 @@ pub struct TaskView {
 }
 
 /// State of a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum TaskState {
     /// The task has not begun yet.
@@ -232,7 +236,8 @@ impl fmt::Display for TaskState {
 }
 
 /// Phase of a rollout, as the API names it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutState {
     /// The members are being updated.
@@ -276,7 +281,8 @@ impl fmt::Display for RolloutState {
 }
 
 /// Member in a rollout.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct RolloutNode {
     /// Name of the node.
     pub name: String,
@@ -322,7 +328,8 @@ pub struct RolloutNode {
 }
 
 /// Service in one of two slots.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct InstanceView {
     /// Slot of the instance.
     pub slot: Slot,

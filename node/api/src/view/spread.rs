@@ -1,18 +1,18 @@
 //! Progress of a release on its way to the servers.
 
 use core::fmt;
-use std::collections::BTreeSet;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_rollout::agent::report::Report;
 use baton_rollout::fleet::group::Group;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Progress of a release on the servers that need it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Spread {
     /// Servers that need the release, and answer.
     pub servers: usize,
@@ -30,7 +30,8 @@ impl fmt::Display for Spread {
 }
 
 /// Release that servers are fetching.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SpreadingRelease {
     /// Service of the release.
     pub service: String,
@@ -70,12 +71,12 @@ pub(super) fn spreading(this: &Node, now: Instant) -> Vec<SpreadingRelease> {
     let (fleet, Some(leader)) = (this.fleet(), this.coordinator()) else { return Vec::new() };
     let reports =
         fleet.members().keys().filter_map(|node| leader.evidence().fresh(now, fleet, *node));
-    let fetched: BTreeSet<_> = reports.flat_map(|report| report.fetching.keys()).collect();
+    let fetched = reports.flat_map(|report| report.fetching.keys()).collect_set();
     let view = |release: &ReleaseId| {
         let header = &fleet.releases().get(release)?.header;
         let needs = |it: &&Group| it.service.as_ref().is_none_or(|name| *name == header.service);
         let groups = fleet.groups().values().filter(needs);
-        let nodes: BTreeSet<_> = groups.flat_map(Group::present).collect();
+        let nodes = groups.flat_map(Group::present).collect_set();
         Some(SpreadingRelease {
             service: header.service.to_string(),
             version: header.version.to_string(),

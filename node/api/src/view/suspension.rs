@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::time::Instant;
 use baton_rollout::coordinator::evidence::Evidence;
@@ -9,13 +10,13 @@ use baton_rollout::coordinator::once::{Placement, Seating};
 use baton_rollout::fleet::Fleet;
 use baton_rollout::fleet::group::Group;
 use baton_rollout::fleet::suspension::{SiteClosure, SuspensionKind};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{by_name, named};
 
 /// Maintenance or freeze in force.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SuspensionView {
     /// Person who has given the reason.
     pub person: String,
@@ -26,9 +27,8 @@ pub struct SuspensionView {
 }
 
 /// Way in which a server differs from the beginning or the end of its group's maintenance.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Lag {
     /// The server does not answer.
@@ -50,7 +50,8 @@ pub enum Lag {
 }
 
 /// Place of the workers with `once`.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct OnceView {
     /// Server that alone may run them.
     pub server: Option<String>,
@@ -99,7 +100,7 @@ pub(super) fn suspensions(group: &Group) -> BTreeMap<SuspensionKind, SuspensionV
             },
         )
     })
-    .collect()
+    .collect_map()
 }
 
 pub(super) fn once(

@@ -1,8 +1,9 @@
 //! Traffic of each version of a group: requests, errors and restarts.
 
 use core::fmt;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, ReleaseId};
 use baton_base::level::Level;
 use baton_base::time::Instant;
@@ -18,7 +19,6 @@ use baton_rollout::fleet::canary::Weight;
 use baton_rollout::fleet::findings::{Coverage, ErrorRecord, GuardResult};
 use baton_rollout::fleet::group::Group;
 use baton_rollout::fleet::rollout::Rollout;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::command_names::with_todays_names;
@@ -30,7 +30,8 @@ const RECENT_SECONDS: u64 = 60;
 const CLEAN_SHARE: f64 = 0.01;
 
 /// Traffic of one version.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct VersionTraffic {
     /// Version.
     pub version: String,
@@ -63,7 +64,8 @@ impl fmt::Display for VersionTraffic {
 }
 
 /// Traffic during a rollout, since the present leader knows of it.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct RolloutTraffic {
     /// Length of a step in seconds.
     pub step_seconds: u64,
@@ -72,7 +74,8 @@ pub struct RolloutTraffic {
 }
 
 /// Judgment of a rollout by the error guard.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ErrorGuardView {
     /// Result; `None` if the guard does not watch this rollout.
     pub result: Option<GuardResult>,
@@ -102,7 +105,7 @@ pub(super) fn recent(this: &Node, now: Instant, (name, group): Named<'_>) -> Vec
     {
         *counts.entry(release).or_default() += count;
     }
-    let counts = counts.into_iter().map(|(release, count)| (release, vec![count])).collect();
+    let counts = counts.into_iter().map(|(release, count)| (release, vec![count])).collect_map();
     let versions = versions((this.fleet(), evidence), now, (name, group), &counts).into_iter();
     versions.map(|it| VersionTraffic { steps: Vec::new(), ..it }).collect()
 }
@@ -148,8 +151,8 @@ fn versions(
     }
     let all: u64 = weights.values().sum();
     let running = group.members.values().filter_map(|it| it.running);
-    let releases: BTreeSet<_> =
-        weights.keys().flatten().chain(counts.keys()).copied().chain(running).collect();
+    let releases =
+        weights.keys().flatten().chain(counts.keys()).copied().chain(running).collect_set();
     let mut releases = Vec::from_iter(releases);
     releases.sort_by_key(|it| fleet.releases().get(it).map(|it| it.header.sequence));
     let began = group.last_rollout().map_or(LogIndex::default(), |it| it.0);

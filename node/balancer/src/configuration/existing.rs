@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_rollout::slot::Slot;
 
 use super::additions::AGENT_INTERVAL;
@@ -155,7 +156,7 @@ fn new_names(
     let renamed = backend
         .members()
         .filter(|(server, node)| server.name != node.name && is_bearer(server, node));
-    Ok(renamed.map(|(server, node)| (server.name.to_owned(), node.name.clone())).collect())
+    Ok(renamed.map(|(server, node)| (server.name.to_owned(), node.name.clone())).collect_map())
 }
 
 /// Returns a line for a new node, or for the second slot of the same node. Options stay, unless they concern only the original.

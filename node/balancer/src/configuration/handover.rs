@@ -1,5 +1,6 @@
 //! End of an `--apply`: the node beside HAProxy gets the backend, and keeps its servers up to date from then on.
 
+use baton_base::collect::CollectTree as _;
 use baton_rollout::agent::listing::{Entry, List};
 use baton_rollout::fleet::group::Ports;
 use baton_rollout::slot::{SideBySide, Slot};
@@ -70,5 +71,5 @@ pub fn list_of(view: &BalancerView, nodes: &[NodeView]) -> List {
         let ip = lookup(host.trim_matches(['[', ']'])).first().copied();
         Some((node.name.parse().ok()?, Entry { node: node.id.parse().ok()?, host, ip, ports }))
     };
-    nodes.iter().filter_map(entry).collect()
+    nodes.iter().filter_map(entry).collect_map()
 }

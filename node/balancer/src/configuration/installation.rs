@@ -13,6 +13,7 @@ use std::time::SystemTime;
 use super::files::{self, Files};
 use crate::{processes, program};
 use baton_api::exit::Failed;
+use baton_base::collect::CollectTree as _;
 use baton_files::file::Replacement;
 use baton_files::saved;
 
@@ -160,7 +161,7 @@ impl Start {
         let environment = words("environ").unwrap_or_default();
         Some(Self {
             words: words("cmdline")?,
-            variables: assignments(environment.iter().map(String::as_str)).collect(),
+            variables: assignments(environment.iter().map(String::as_str)).collect_map(),
             directory: fs::read_link(format!("/proc/{id}/cwd")).unwrap_or_default(),
         })
     }
@@ -174,7 +175,7 @@ impl Start {
         // An assignment with spaces stands in quotes.
         let quoted = values("Environment=").flat_map(|line| line.split('"').enumerate());
         let own = quoted.flat_map(|(at, part)| part.split(move |sign| sign == ' ' && at % 2 == 0));
-        let mut variables: BTreeMap<_, _> = assignments(own).collect();
+        let mut variables = assignments(own).collect_map();
         for file in values("EnvironmentFiles=").filter_map(|line| line.split(" (").next()) {
             variables.extend(assignments(read(Path::new(file)).unwrap_or_default().lines()));
         }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::agent::listing::List;
 
@@ -153,5 +154,5 @@ fn new_ports(list: &List, next: &List) -> NextPorts {
         };
         is_new.then(|| (slot.of(name).to_string(), port))
     });
-    moved.collect()
+    moved.collect_map()
 }

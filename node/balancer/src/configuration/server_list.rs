@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_rollout::agent::listing::{Entry, List};
 use baton_rollout::slot::Slot;
@@ -55,7 +56,7 @@ pub(super) fn changed(
         Some(addresses.map_or_else(|| line.to_owned(), |(old, new)| readdressed(line, old, new)))
     });
     // A new server gets the options of a present one, which may be about to leave.
-    let all = with(&old.clone().into_iter().chain(new.clone()).collect(), &moved)?;
+    let all = with(&old.clone().into_iter().chain(new.clone()).collect_map(), &moved)?;
     let stays = |name: &NodeName| new.contains_key(name) || !old.contains_key(name);
     with(new, &rewritten(&all, backends, |name, line| stays(name).then(|| line.to_owned())))
 }

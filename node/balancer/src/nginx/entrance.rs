@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::limits::PAGE_BYTES_MAX;
 use baton_rollout::agent::visit::Site;
@@ -111,7 +112,7 @@ fn headers(
         };
         (name.len() <= NAME_BYTES_MAX).then_some((name, value))
     });
-    let mut known = BTreeMap::from_iter(known.take(HEADERS_MAX));
+    let mut known = known.take(HEADERS_MAX).collect_map();
     // This entry says that a visit tells of HTTPS in all the ways in which nginx does.
     known.retain(|name, _| !hides_scheme || name != "x-forwarded-proto");
     known

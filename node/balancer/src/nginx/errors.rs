@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use rustix::fs::{Mode, OFlags};
 
@@ -64,7 +65,7 @@ pub struct ErrorLogs {
 impl ErrorLogs {
     /// Returns a reader for these groups.
     pub fn new(groups: &BTreeSet<GroupName>) -> Self {
-        let groups = groups.iter().map(|group| (group.clone(), Sites::default())).collect();
+        let groups = groups.iter().map(|group| (group.clone(), Sites::default())).collect_map();
         Self { groups, positions: BTreeMap::new(), surveyed_at: None }
     }
 
@@ -90,9 +91,11 @@ impl ErrorLogs {
         let Ok(program) = Program::find() else { return };
         let Ok(texts) = program.test() else { return };
         let config = syntax::read(&texts);
-        let mut logs = BTreeSet::from_iter(
-            config.all("error_log").map(|log| log.word(1)).chain(program.default_error_log()),
-        );
+        let mut logs = config
+            .all("error_log")
+            .map(|log| log.word(1))
+            .chain(program.default_error_log())
+            .collect_set();
         for (group, sites) in &mut self.groups {
             let places = Places::of(group);
             let Some(upstream) = Layout::of(&config, &places, program.default_log()).upstream
@@ -113,15 +116,18 @@ impl ErrorLogs {
                 .below()
                 .into_iter()
                 .filter(|line| line.file == places.servers && line.word(0) == "server");
-            sites.names = names.map(|name| name.trim_start_matches('.').to_lowercase()).collect();
-            sites.targets = servers.map(|line| line.word(1).to_owned()).chain([upstream]).collect();
+            sites.names =
+                names.map(|name| name.trim_start_matches('.').to_lowercase()).collect_set();
+            sites.targets =
+                servers.map(|line| line.word(1).to_owned()).chain([upstream]).collect_set();
         }
         let logs = logs
             .into_iter()
             .map(PathBuf::from)
             .filter(|path| path.is_absolute() && !path.starts_with("/dev"));
-        self.positions =
-            logs.map(|path| (path.clone(), self.positions.get(&path).copied().flatten())).collect();
+        self.positions = logs
+            .map(|path| (path.clone(), self.positions.get(&path).copied().flatten()))
+            .collect_map();
     }
 }
 

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_rollout::behind::Behind;
 use baton_rollout::fleet::canary::Weight;
@@ -153,7 +154,7 @@ pub(super) fn servers_in(text: &str) -> Servers {
             weight.map(|it| u8::try_from(it).map_or(Weight::FULL, Weight).min(Weight::FULL));
         Some((name.parse().ok()?, (words.split(' ').next()?.parse().ok()?, weight)))
     };
-    text.lines().filter_map(server).collect()
+    text.lines().filter_map(server).collect_map()
 }
 
 /// Facts that decide the texts.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::agent::balancer::{OF_NGINX, Server, Weighting};
 use baton_rollout::agent::remark::{Effect, Remark};
@@ -166,7 +167,7 @@ impl Group {
             }
             (name.clone(), requests)
         };
-        self.requests = Some(self.loaded.iter().map(sum).collect());
+        self.requests = Some(self.loaded.iter().map(sum).collect_map());
     }
 
     pub(super) fn read_layout(&mut self, program: &Program, texts: &Texts) {
@@ -324,7 +325,7 @@ impl Group {
     ) -> Result<BTreeMap<ServerName, Server>, String> {
         self.mandate.as_ref().map_err(Clone::clone)?;
         self.layout.upstream.as_ref().ok_or_else(|| self.unknown())?;
-        let in_use = BTreeSet::from_iter(self.targets());
+        let in_use = self.targets().collect_set();
         // A waiting client is sent to the next server if this one has stopped, unless its worker knows of no other.
         let needs = |worker: u32, at: SocketAddr| {
             targets.get(&worker).is_some_and(|it| it.contains(&at) && it.is_disjoint(&in_use))
@@ -358,6 +359,6 @@ impl Group {
             }
             Some((name.clone(), server))
         };
-        Ok(self.loaded.iter().filter_map(server).collect())
+        Ok(self.loaded.iter().filter_map(server).collect_map())
     }
 }

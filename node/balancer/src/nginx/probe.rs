@@ -5,6 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId};
 use baton_rollout::agent::balancer::AgentLink;
 use baton_rollout::agent::listing::List;
@@ -41,7 +42,7 @@ impl Lanes {
             servers
                 .iter()
                 .map(|(name, (at, weight))| (name.clone(), (*at, Lane::resumed(*weight))))
-                .collect(),
+                .collect_map(),
         )
     }
 
@@ -98,7 +99,7 @@ impl Lanes {
         self.0
             .iter()
             .map(|(name, (at, _))| (name.clone(), (*at, weights.get(name).copied())))
-            .collect()
+            .collect_map()
     }
 
     /// Returns the instances that are asked for a file which another release lacks.
@@ -116,7 +117,7 @@ impl Lanes {
     pub(super) fn for_disk(&self, before: &Servers) -> Servers {
         let mut servers = self.wanted();
         if used(&servers).is_empty() {
-            let chosen = last_resort(&servers.keys().cloned().collect(), &used(before));
+            let chosen = last_resort(&servers.keys().cloned().collect_set(), &used(before));
             for (name, (_, weight)) in &mut servers {
                 *weight = chosen.contains(name).then_some(Weight::FULL);
             }
@@ -130,7 +131,7 @@ fn used(servers: &Servers) -> BTreeSet<ServerName> {
         .iter()
         .filter(|(_, (_, weight))| weight.is_some())
         .map(|(name, _)| name.clone())
-        .collect()
+        .collect_set()
 }
 
 async fn first_open(places: &[SocketAddr]) -> Option<SocketAddr> {

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use baton_base::collect::CollectTree as _;
 use baton_rollout::agent::listing::List;
 use baton_rollout::agent::remark::{Effect, Remark};
 
@@ -74,7 +75,7 @@ fn is_shared(line: &Directive<'_>, blocks: &[Block<'_>]) -> bool {
     let has_line = |it: &&Block<'_>| {
         it.own.block.iter().any(|it| it.file == line.file && it.span == line.span)
     };
-    BTreeSet::from_iter(blocks.iter().filter(has_line).map(texts)).len() > 1
+    blocks.iter().filter(has_line).map(texts).collect_set().len() > 1
 }
 
 impl<'a> Review<'a> {

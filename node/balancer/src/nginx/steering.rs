@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::agent::balancer::BalancerStatus;
 use baton_rollout::agent::listing::List;
@@ -123,7 +124,7 @@ impl Steering {
             self.needs_reload |= is_refused;
             let paths = texts.iter().flat_map(|(file, _)| [file.clone(), file.with_file_name("")]);
             let paths = paths.chain(self.groups.iter().map(Group::own_directory));
-            self.tested = paths.map(|path| (path.clone(), changed_at(&path))).collect();
+            self.tested = paths.map(|path| (path.clone(), changed_at(&path))).collect_map();
             if is_reloaded || is_refused {
                 *pid_file = program.pid_file(&texts);
                 self.groups.iter_mut().for_each(|it| it.read_layout(program, &texts));
@@ -132,7 +133,7 @@ impl Steering {
         for worker in &present {
             self.targets
                 .entry(*worker)
-                .or_insert_with(|| self.groups.iter().flat_map(Group::targets).collect());
+                .or_insert_with(|| self.groups.iter().flat_map(Group::targets).collect_set());
         }
         let empty = |is_ending: bool| match workers.is_ok() && !is_ending {
             true => EmptyList::Allowed,

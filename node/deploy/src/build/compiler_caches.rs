@@ -3,13 +3,13 @@
 //!
 //! All of this runs as root, while no process of the build is left, and follows no link.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use baton_base::collect::CollectTree as _;
 use baton_files::access::Access;
 use baton_files::remove::tree as remove;
 use baton_host::kernel;
@@ -93,7 +93,7 @@ impl CompilerCaches {
     pub(super) fn restore(&mut self, key: &str) -> io::Result<()> {
         // webpack trusts the version of a package, so a changed patch would ship the old code.
         let patches = self.patterns.iter().map(|(top, _)| self.checkout.join(top).join("patches"));
-        let patches = BTreeSet::from_iter(patches.filter(|path| is_directory(path)));
+        let patches = patches.filter(|path| is_directory(path)).collect_set();
         let patches: Result<Vec<_>, _> =
             patches.iter().map(|path| super::sources::hash(path)).collect();
         let key =

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::KeyId;
 use baton_base::path::SafePath;
 use baton_spec::service::ImageRecipe;
@@ -207,7 +208,7 @@ impl<'a> ImageBuild<'a> {
         let arguments = self.recipe.args.iter().filter_map(|(name, value)| {
             Some((name.clone(), value.as_ref().or(self.variables.get(name))?.clone()))
         });
-        for image in self.dockerfile.images(&arguments.collect()) {
+        for image in self.dockerfile.images(&arguments.collect_map()) {
             // The build itself fetches an image that the engine lacks.
             let format = "--format={{range .RepoDigests}}{{println .}}{{end}}";
             let Ok(origins) = self.engine.ask(&["image", "inspect", format, "--", &image]).await

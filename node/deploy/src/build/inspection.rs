@@ -10,6 +10,7 @@ use std::time::Duration;
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::settings::SettingsView;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_service::adopted::changes::config_here;
 use baton_service::directory::persist;
@@ -94,7 +95,7 @@ async fn prepare(
         &status.group(group).ok_or_else(|| Failed::refused("the group is gone"))?.settings;
     let vars = settings.vars.clone().into_iter().chain(own.vars.clone());
     let port = settings.port.map(|port| ("port".to_owned(), port.to_string()));
-    let spec = fill(spec, &port.into_iter().chain(vars).collect()).map_err(Failed::refused)?;
+    let spec = fill(spec, &port.into_iter().chain(vars).collect_map()).map_err(Failed::refused)?;
     let variables = Some(super::take_file(&caller.client.service_variables(&group).await?)?);
     let job = Job { variables, timeout: ANSWER_TIMEOUT, ..*shell.job };
     let files = Vec::from_iter(job.variables_file().into_iter().chain(given.file.clone()));

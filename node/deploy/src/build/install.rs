@@ -1,10 +1,10 @@
 //! First step of a build by a command: the runtimes, and `build.install`. It is left out while nothing that it can see has changed.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use baton_base::collect::CollectTree as _;
 use baton_spec::runtime::DIRECTORY;
 use baton_spec::service::Install;
 
@@ -137,7 +137,7 @@ fn inputs(checkout: &Path, install: &Install) -> Result<Vec<String>, Failed> {
     let target = |it: &String| {
         Some(top.join(it).canonicalize().ok()?.strip_prefix(&top).ok()?.to_str()?.to_owned())
     };
-    let mut found = BTreeSet::from_iter(all.iter().cloned().chain(all.iter().filter_map(target)));
+    let mut found = all.iter().cloned().chain(all.iter().filter_map(target)).collect_set();
     let on_the_way = all.iter().flat_map(|it| Path::new(it).ancestors());
     found.extend(
         on_the_way.filter(|it| top.join(it).is_symlink()).map(|it| it.display().to_string()),

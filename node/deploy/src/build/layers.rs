@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -306,7 +307,7 @@ fn aged(
         };
         Some((id, Known { last_used_at, idle_builds }))
     });
-    own.collect()
+    own.collect_map()
 }
 
 #[cfg(test)]

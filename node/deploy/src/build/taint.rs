@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_files::access::Access;
 use baton_files::file::replace_private;
@@ -33,7 +34,7 @@ impl Taint {
         let file = Path::new(DIRECTORY).join(group.as_str());
         let mut keys = match std::fs::read_to_string(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => BTreeSet::new(),
-            text => text.map_err(failed)?.lines().map(str::to_owned).collect(),
+            text => text.map_err(failed)?.lines().map(str::to_owned).collect_set(),
         };
         if key.is_some_and(|key| keys.insert(key.key.to_string())) {
             store(&file, &keys)?;

@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Version};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::time::timeout;
@@ -87,7 +88,7 @@ impl Job<'_> {
         Ok(entries(&text)
             .into_iter()
             .filter_map(|it| Some((it.name.to_owned(), it.value?.text)))
-            .collect())
+            .collect_map())
     }
 
     /// Returns a path at which root can read the variables.

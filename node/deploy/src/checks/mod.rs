@@ -5,12 +5,12 @@
 pub(crate) mod django;
 mod script;
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use baton_api::caller::Caller;
 use baton_api::exit::Failed;
 use baton_api::needs::{Demands, Need};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_files::paths::current_link;
 use baton_service::adopted::changes::config_here;
@@ -30,7 +30,7 @@ pub(crate) async fn of_sources(caller: &Caller, group: &GroupName, sources: &Pat
     if let Some(directory) = migrations::directory(sources).filter(|_| !is_run && !is_static) {
         let names = |top: &Path| {
             let entries = top.join(&directory).read_dir().ok()?;
-            Some(BTreeSet::from_iter(entries.flatten().map(|entry| entry.file_name())))
+            Some(entries.flatten().map(|entry| entry.file_name()).collect_set())
         };
         // A person who has read this once needs it again only for a new migration.
         let is_new =

@@ -1,6 +1,5 @@
 //! Job on another machine than its key. The key stays here: it signs each call, the release that the job has built, and the order.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use baton_api::build_job::{
@@ -11,6 +10,7 @@ use baton_api::exit::{Exit, Failed};
 use baton_api::request::Accepted;
 use baton_api::view::{ReleaseTraits, bytes};
 use baton_base::codec;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{ChunkHash, Version};
 use baton_host::clock;
 use baton_mesh::chunk::ChunkRef;
@@ -125,7 +125,7 @@ impl Link<'_> {
         let list = Vec::from_iter(
             upload.list_for_key()?.into_iter().map(|part| (ChunkRef::of(part), part)),
         );
-        let parts = BTreeMap::from_iter(list.iter().copied());
+        let parts = list.iter().copied().collect_map();
         let read = |chunk: &ChunkRef| {
             parts.get(chunk).map_or_else(|| upload.read(chunk), |part| Ok(part.to_vec()))
         };

@@ -15,6 +15,7 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Write};
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{ReleaseId, ServiceName};
 use layer::BLOCK_BYTES;
@@ -82,7 +83,7 @@ impl Places {
 
     /// Returns the full path of each `VOLUME`.
     pub fn volumes(&self) -> BTreeSet<PathBuf> {
-        self.volumes.iter().flatten().map(|(path, _)| files::absolute(path)).collect()
+        self.volumes.iter().flatten().map(|(path, _)| files::absolute(path)).collect_set()
     }
 
     /// Returns the full path of one in the working directory.

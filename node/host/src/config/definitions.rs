@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::fleet::settings::definition::{Layout, LocalDefinition};
 
@@ -93,7 +94,7 @@ impl GroupSources {
             .map(|(name, table)| {
                 (name.clone(), [table.vars.contains_key("port"), table.second_port.is_some()])
             })
-            .collect()
+            .collect_map()
     }
 
     /// Returns the keys of a group's table that decide what runs and where, for people. Values of `vars` may be secret, and are left out.
@@ -113,7 +114,7 @@ impl GroupSources {
             ("engine", table.container.as_ref().map(|it| it.engine.to_string())),
             ("site", table.site.map(|it| format!("{it:?}").to_lowercase())),
         ];
-        keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
+        keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect_map()
     }
 
     /// Returns the settings of each group.
@@ -128,7 +129,7 @@ impl GroupSources {
             settings.choose_directory(directory_of(data_dir, name), is_kept);
             (name.clone(), settings.resolve(name, data_dir))
         };
-        self.tables.keys().chain(named).map(resolve).collect()
+        self.tables.keys().chain(named).map(resolve).collect_map()
     }
 }
 

@@ -25,6 +25,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, NodeName, ZoneName};
 use baton_files::engine::Engine;
 use baton_mesh::swarm::Bandwidth;
@@ -205,14 +206,14 @@ impl Config {
         let rate = |text: &str| text.parse().map_err(say);
         let data_dir = layers.need("data_dir", path)?;
         let sources = GroupSources::load(tables.groups, &data_dir)?;
-        let backends = BTreeMap::from_iter(layers.list("balancer.groups", backend)?);
+        let backends = layers.list("balancer.groups", backend)?.collect_map();
         let of_nginx = |text: &str| match text.parse().map_err(say)? {
             group if backends.contains_key(&group) => Err(format!(
                 "{text} is in balancer.groups, too, and a server can have only one balancer of a group"
             )),
             group => Ok(group),
         };
-        let nginx = layers.list("balancer.nginx", of_nginx)?.into_iter().collect();
+        let nginx = layers.list("balancer.nginx", of_nginx)?.into_iter().collect_set();
         Ok(Self {
             name: match layers.text("name", name)? {
                 Some(name) => name,

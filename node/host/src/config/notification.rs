@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::text::nearest;
 use baton_rollout::monitor::event::EventKind;
 
@@ -130,8 +131,8 @@ impl NotificationSettings {
             ([], true, false) => Channel::Command(command),
             _ => return Err("a destination has one of webhook, slack, teams, email and command"),
         };
-        let notable = || EventKind::ALL.into_iter().filter(|kind| kind.is_notable()).collect();
-        let events = events.map_or_else(notable, |kinds| kinds.into_iter().flatten().collect());
+        let notable = || EventKind::ALL.into_iter().filter(|kind| kind.is_notable()).collect_set();
+        let events = events.map_or_else(notable, |kinds| kinds.into_iter().flatten().collect_set());
         Ok(NotificationConfig { channel, events })
     }
 }

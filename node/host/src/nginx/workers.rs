@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use crate::{processes, tcp_table};
+use baton_base::collect::CollectTree as _;
 
 /// Time that a reload may take.
 const LOADS_WITHIN: Duration = Duration::from_secs(30);
@@ -108,6 +109,6 @@ impl Workers {
             held.waiting = clients.saturating_sub(held.servers.values().sum());
             (*worker, held)
         };
-        Ok(self.old.iter().map(held).collect())
+        Ok(self.old.iter().map(held).collect_map())
     }
 }

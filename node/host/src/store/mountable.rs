@@ -3,13 +3,13 @@
 //! Each such path needs a place in the release. The stored files are never changed for that, so that every version of baton can start
 //! them. A second tree beside them has the places, and a hard link to each file.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId};
 
 use super::layout::TREE;
@@ -176,7 +176,7 @@ fn mirror_entry(
     }
     let (open_from, open_to) = (Anchor::open(from)?, Anchor::open(to)?);
     let listed = if present.is_some() { open_to.entries()? } else { Vec::new() };
-    let inodes = BTreeMap::from_iter(listed.iter().map(|it| (it.file_name(), it.ino())));
+    let inodes = listed.iter().map(|it| (it.file_name(), it.ino())).collect_map();
     let mut left = Vec::new();
     for entry in fs::read_dir(from)? {
         let entry = entry?;

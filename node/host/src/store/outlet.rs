@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{ChunkHash, NodeId, ReleaseId, ServiceName};
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::trust::credential::Signer;
@@ -48,7 +49,7 @@ impl<'a> Portioner<'a> {
     pub fn new(store: &'a Store, outlet: Outlet<'a>, service: &'a ServiceName) -> Self {
         let base = store.newest_tree(service);
         let known = Mutex::new(
-            base.iter().flat_map(|it| it.manifest.unique_chunks()).map(|it| it.hash).collect(),
+            base.iter().flat_map(|it| it.manifest.unique_chunks()).map(|it| it.hash).collect_set(),
         );
         let (base, first_file) =
             (base.map(|it| it.release), crate::clock::wall_ms().cast_unsigned() << 20);

@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::ServiceName;
 use baton_mesh::swarm::Bitmap;
 use baton_release::dedup::{self, ChunkPlace};
@@ -130,7 +131,7 @@ impl Store {
         }
         let chunks = (0..).zip(tree.manifest.unique_chunks());
         let missing = Vec::from_iter(chunks.filter(|(index, _)| !present.contains(*index)));
-        let indexes = BTreeMap::from_iter(missing.iter().map(|(index, it)| (it.hash, *index)));
+        let indexes = missing.iter().map(|(index, it)| (it.hash, *index)).collect_map();
         let missing_bytes: u64 = missing.iter().map(|(_, it)| u64::from(it.len)).sum();
         // A repair may have no other source.
         let is_repair = self.is_staged(tree.release);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
+use baton_base::collect::CollectTree as _;
 use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
 
 /// Extended attribute that holds the list, and the version of its format.
@@ -55,7 +56,7 @@ fn decode(list: &[u8]) -> BTreeSet<u32> {
         [NAMED_USER, 0, _, _, a, b, c, d] => Some(u32::from_le_bytes([a, b, c, d])),
         _ => None,
     };
-    list.get(size_of_val(&VERSION)..).unwrap_or_default().chunks(8).filter_map(user).collect()
+    list.get(size_of_val(&VERSION)..).unwrap_or_default().chunks(8).filter_map(user).collect_set()
 }
 
 fn encode(mode: u32, users: &BTreeSet<u32>) -> Vec<u8> {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 
 use super::layout::Layout;
@@ -156,7 +157,7 @@ impl Store {
     fn pinned(&self) -> Result<BTreeSet<ReleaseId>, StoreError> {
         let links = entries(&self.layout.currents())?;
         let target = |link: &Path| Layout::release_of_link(&fs::read_link(link).ok()?);
-        Ok(links.iter().filter_map(|link| target(link)).collect())
+        Ok(links.iter().filter_map(|link| target(link)).collect_set())
     }
 }
 

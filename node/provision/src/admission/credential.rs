@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, KeyName, MeshId};
 use baton_base::time::UnixTime;
 use baton_mesh::trust::credential::{Credential, Rights, Scope, SignedCredential, Signer};
@@ -37,7 +38,7 @@ pub async fn issue(
 pub async fn let_deploy(caller: &Caller, key: KeyId, group: &GroupName) -> Result<bool, Failed> {
     fn scope<T: Ord + FromStr>(names: Option<Vec<String>>) -> Scope<T> {
         names.map_or(Scope::All, |it| {
-            Scope::Only(it.iter().filter_map(|it| it.parse().ok()).collect())
+            Scope::Only(it.iter().filter_map(|it| it.parse().ok()).collect_set())
         })
     }
     let known = caller.client.credentials().await?.into_iter().find(|it| it.key == key.to_string());
@@ -60,7 +61,7 @@ pub async fn let_deploy(caller: &Caller, key: KeyId, group: &GroupName) -> Resul
             services: scope(known.services),
             deployments,
             groups,
-            permissions: known.permissions.into_iter().collect(),
+            permissions: known.permissions.into_iter().collect_set(),
         },
     };
     announce(caller, SignedCredential::issue(&root, &credential)).await.map(|()| true)

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId};
 use baton_base::time::UnixTime;
 use baton_mesh::membership::Address;
@@ -60,7 +61,7 @@ impl NewToken {
 
 /// Returns the scope of these groups alone.
 pub fn only(groups: &[GroupName]) -> Scope<GroupName> {
-    Scope::Only(groups.iter().cloned().collect())
+    Scope::Only(groups.iter().cloned().collect_set())
 }
 
 /// Returns whether this node holds the mesh's key, and so can issue tokens.

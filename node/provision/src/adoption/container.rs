@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_spec::container::check_variable;
 use baton_spec::service::{self, Probe};
 use serde_json::Value;
@@ -248,8 +249,8 @@ fn ports(inspected: &Inspected) -> BTreeSet<u16> {
                 line.strip_prefix("0::").or_else(|| Some(line.split_once(":name=systemd:")?.1))
             })
             .flat_map(ports_in)
-            .collect();
+            .collect_set();
     }
     let published = inspected.published().into_iter().filter(|[.., inside]| !inside.contains('/'));
-    published.filter_map(|[_, outside, _]| outside.parse().ok()).collect()
+    published.filter_map(|[_, outside, _]| outside.parse().ok()).collect_set()
 }

@@ -1,9 +1,8 @@
 //! Settings of a container, from the output of `docker inspect` or `podman inspect`.
 
-use std::collections::BTreeSet;
-
 use serde_json::Value;
 
+use baton_base::collect::CollectTree as _;
 use baton_files::engine::Engine;
 use baton_host::config::{ContainerConfig, PORT_VARIABLE};
 
@@ -264,7 +263,7 @@ impl Inspected {
         let has = |value: &Value, pointer: &str| !texts(value, pointer).is_empty();
         let fields = LEFT_OUT.iter().filter(|(pointer, _)| !self.own(pointer).is_empty());
         let given = LEFT_OUT_OF_COMMAND.into_iter().filter(|it| self.was_given(it));
-        let mut names = BTreeSet::from_iter(fields.map(|(_, name)| *name).chain(given));
+        let mut names = fields.map(|(_, name)| *name).chain(given).collect_set();
         let networks = || self.entries("/NetworkSettings/Networks").map(|(_, it)| it);
         let is_published = |port: &str| {
             self.entries("/HostConfig/PortBindings").any(|(it, _)| port.starts_with(it))

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
+use baton_base::collect::CollectTree as _;
 use ignore::WalkBuilder;
 
 /// Depth down to which links to shared files are looked for. Capistrano's deepest usual one is `tmp/cache/assets`.
@@ -44,7 +45,7 @@ pub(super) fn propose(directory: &str, process: u32, started: SystemTime) -> Vec
 pub(super) fn web_archives(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let name = |entry: DirEntry| Some(entry.file_name().to_str()?.strip_suffix(".war")?.to_owned());
-    entries.filter_map(name).collect::<BTreeSet<_>>().into_iter().collect()
+    entries.filter_map(name).collect_set().into_iter().collect()
 }
 
 /// Returns the links that lead out of a directory, such as those to Capistrano's `shared`. No release can hold them.
@@ -71,7 +72,7 @@ fn ignored_by_git(directory: &str) -> BTreeSet<String> {
     let found = git.output().map(|output| output.stdout).unwrap_or_default();
     let found = String::from_utf8_lossy(&found).into_owned();
     let names = found.split('\0').map(|path| path.trim_end_matches('/'));
-    names.filter(|name| !name.is_empty() && !name.contains('/')).map(str::to_owned).collect()
+    names.filter(|name| !name.is_empty() && !name.contains('/')).map(str::to_owned).collect_set()
 }
 
 fn has_changed_since(path: &Path, time: SystemTime) -> bool {

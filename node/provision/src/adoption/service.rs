@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use baton_base::collect::CollectTree as _;
 use baton_rollout::agent::port::foreign;
 use baton_spec::service::{Probe, Readiness};
 
@@ -254,7 +255,7 @@ pub(super) fn ports_in(cgroup: &str) -> BTreeSet<u16> {
     let read =
         |hierarchy| fs::read_to_string(format!("/sys/fs/cgroup{hierarchy}{cgroup}/cgroup.procs"));
     let processes = read("").or_else(|_| read("/systemd"));
-    processes.unwrap_or_default().lines().flat_map(ports_of).collect()
+    processes.unwrap_or_default().lines().flat_map(ports_of).collect_set()
 }
 
 pub(super) fn only_port(ports: &BTreeSet<u16>) -> Result<u16, Failed> {
@@ -277,10 +278,10 @@ fn ports_of(process: &str) -> BTreeSet<u16> {
             let link = link.to_str()?;
             Some(link.strip_prefix("socket:[")?.strip_suffix(']')?.to_owned())
         })
-        .collect();
+        .collect_set();
     let table =
         |name| fs::read_to_string(format!("/proc/{process}/net/{name}")).unwrap_or_default();
-    [table("tcp"), table("tcp6")].iter().flat_map(|table| listening(table, &sockets)).collect()
+    [table("tcp"), table("tcp6")].iter().flat_map(|table| listening(table, &sockets)).collect_set()
 }
 
 /// Returns the ports of listening `sockets` in a table such as `/proc/net/tcp` (proc(5)).

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use baton_base::collect::CollectTree as _;
 use baton_host::config::UnitConfig;
 use baton_service::conversion::FormerUnit;
 use baton_service::systemd::inherited::Setting;
@@ -152,10 +153,12 @@ fn port_variables(settings: &[Setting], port: &str) -> BTreeMap<String, String> 
         .filter_map(|line| shlex::split(line))
         .flatten()
         .chain(files.lines().map(str::to_owned));
-    let mut all = BTreeMap::from_iter(assignments.filter_map(|line| {
-        let (name, value) = line.split_once('=')?;
-        Some((name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned()))
-    }));
+    let mut all = assignments
+        .filter_map(|line| {
+            let (name, value) = line.split_once('=')?;
+            Some((name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned()))
+        })
+        .collect_map();
     all.retain(|name, value| {
         let host =
             value.strip_suffix(port).filter(|_| !port.is_empty() && !name.contains(['#', ' ']));
@@ -165,5 +168,7 @@ fn port_variables(settings: &[Setting], port: &str) -> BTreeMap<String, String> 
                     .contains(&host.trim_start_matches("http://"))
         })
     });
-    all.into_iter().map(|(name, value)| (name, command::with_placeholder(&value, port))).collect()
+    all.into_iter()
+        .map(|(name, value)| (name, command::with_placeholder(&value, port)))
+        .collect_map()
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::domain::Domain;
 use baton_rollout::fleet::settings::definition::Domains;
@@ -261,8 +262,7 @@ pub(super) fn update(group: &GroupName, before: &Grant, grant: &Grant) -> Option
 
 /// Returns whether nginx listens at a port. Its files do not tell, because it may not have read them.
 pub(super) fn is_of_nginx(port: u16) -> bool {
-    let own =
-        BTreeSet::from_iter(nginx_processes().into_iter().filter_map(processes::sockets).flatten());
+    let own = nginx_processes().into_iter().filter_map(processes::sockets).flatten().collect_set();
     tcp_table::listening().is_ok_and(|all| {
         all.iter().any(|socket| socket.local.port() == port && own.contains(&socket.inode))
     })

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_files::access::Access;
 use baton_files::file::replace_private;
@@ -59,7 +60,7 @@ impl LinesChange {
             .chain(written.files.keys())
             .map(String::as_str)
             .chain(PRESETS.map(|preset| preset.path));
-        let edits = BTreeSet::from_iter(paths).into_iter().filter_map(|path| {
+        let edits = paths.collect_set().into_iter().filter_map(|path| {
             let place = place(&self.group, path)
                 .filter(|_| LinePart::of(path).is_some_and(|(part, _)| parts.contains(&part)))?;
             let before = text_at(&place);
@@ -156,7 +157,7 @@ impl LinesChange {
                 _ => {}
             }
             let present = before.iter().filter(|text| written.has(path, text));
-            let hashes = present.chain(after).map(|text| hash(text)).collect();
+            let hashes = present.chain(after).map(|text| hash(text)).collect_set();
             written.files.insert(path.clone(), hashes);
         }
         // A file that was here before the group had it goes with the group's lines, too. It may be the person's only one.

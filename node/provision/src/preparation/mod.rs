@@ -28,6 +28,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use baton_api::systemctl::{DAEMON_UNIT, systemctl};
+use baton_base::collect::CollectTree as _;
 use baton_files::paths::DEFAULT_CONFIG;
 use baton_host::config::{self, Config, GroupConfig, UnitOrigin, edit};
 use baton_host::preparation_records::{self as records, Unfinished, Written};
@@ -266,7 +267,7 @@ impl Plan {
         Shown {
             changes: changes.collect(),
             notes: self.notes.clone(),
-            lines: self.lines.iter().cloned().collect(),
+            lines: self.lines.iter().cloned().collect_set(),
         }
     }
 

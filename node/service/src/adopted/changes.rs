@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 
 use super::OwnFiles;
@@ -15,7 +16,7 @@ use baton_host::config::Config;
 pub fn describe(config: &Config, group: &GroupName, consequence: &str) -> Option<String> {
     let (_, unit) = config.adopted().find(|(name, _)| *name == group)?;
     let changed = OwnFiles::changed(&config.run_dir.join(group.as_str()), unit).ok()?;
-    let files = in_words(&changed.into_iter().map(Difference::Changed).collect());
+    let files = in_words(&changed.into_iter().map(Difference::Changed).collect_set());
     let directory = unit.directory.display();
     (!files.is_empty()).then(|| {
         format!("files in {directory} have changed since the adoption. {consequence}:\n{files}")

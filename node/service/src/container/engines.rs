@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 use tokio::runtime::Handle;
 
@@ -27,7 +28,7 @@ impl Engines {
     /// Returns the engines that the groups of a configuration use.
     pub fn of(config: &Config) -> Self {
         let all = config.groups.values().filter_map(|group| Some(group.container.as_ref()?.engine));
-        Self { all: all.map(|engine| (engine, Handle::current())).collect() }
+        Self { all: all.map(|engine| (engine, Handle::current())).collect_map() }
     }
 
     /// Refuses an image for which an engine has no room, before it is fetched.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use serde_json::Value;
 
+use baton_base::collect::CollectTree as _;
 use baton_files::engine::Engine;
 
 /// Container that runs, or has run last under its name.
@@ -107,6 +108,6 @@ impl Present {
             ("C", path) => Some((path.into(), Change::Modified)),
             _ => None,
         });
-        Ok(changes.collect())
+        Ok(changes.collect_map())
     }
 }

@@ -10,6 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::FileType;
 
 use super::inspection::Present;
+use baton_base::collect::CollectTree as _;
 use baton_files::engine::Engine;
 use baton_host::anchor::Anchor;
 
@@ -70,7 +71,7 @@ pub(super) async fn written(
     container: &Present,
 ) -> Result<BTreeSet<PathBuf>, String> {
     let changed = container.changes(engine).await?.into_keys();
-    Ok(changed.filter(|path| container.mount_around(path).is_none()).collect())
+    Ok(changed.filter(|path| container.mount_around(path).is_none()).collect_set())
 }
 
 /// Reads the beginning of a file, and returns whether it is that of a database.

@@ -3,9 +3,9 @@
 //! A release or an order chooses only the path inside the container. baton derives the name from that path and the group, and the engine
 //! chooses the place on the server. So neither can reach a file of the server, or the data of another group.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 
 use baton_api::text::named;
@@ -111,13 +111,13 @@ impl Volumes {
                 declared.len()
             ));
         }
-        let named = BTreeSet::from_iter(persist.iter().map(|it| places.in_working_directory(it)));
+        let named = persist.iter().map(|it| places.in_working_directory(it)).collect_set();
         // A further volume inside of another one would hide what that has kept so far.
         let is_covered = |path: &PathBuf| {
             declared.iter().chain(mounted).any(|it| path.starts_with(it))
                 || named.iter().any(|it| it != path && path.starts_with(it))
         };
-        let named = BTreeSet::from_iter(named.iter().filter(|it| !is_covered(it)).cloned());
+        let named = named.iter().filter(|it| !is_covered(it)).cloned().collect_set();
         let found = match named.is_empty() {
             true => Default::default(),
             false => files::list(tree, |it| named.contains(it))

@@ -1,7 +1,6 @@
 //! Entries of a release on their way into a new view. A file that an earlier view has is a hard link to it, and takes no room.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, DirEntry, Metadata};
 use std::io;
@@ -9,6 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 
 use super::anchor::Changes as _;
@@ -135,7 +135,7 @@ impl Copying<'_> {
     fn copy_folder(&self, path: &Path) -> io::Result<Copied> {
         let donors = self.donors.iter().map(|it| (it, OnceCell::new())).collect();
         let new = Anchor::open(&self.top.join(path))?;
-        let (mut drafted, mut copied) = (BTreeSet::from_iter(new.names()?), Copied::default());
+        let (mut drafted, mut copied) = (new.names()?.collect_set(), Copied::default());
         let folder = Folder { new, path, served: self.served.below(path).ok(), donors };
         for entry in fs::read_dir(self.tree.join(path))? {
             if (self.gives_way)() {

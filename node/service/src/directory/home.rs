@@ -13,6 +13,7 @@ use super::record::{content_of, walk};
 use super::site::Site;
 use super::{Directory, OWN, database, step};
 use baton_api::text::named;
+use baton_base::collect::CollectTree as _;
 
 /// Name of the directory with the paths of `persist`, while the group's directory is a link.
 pub(super) const FILES: &str = "files";
@@ -50,7 +51,7 @@ pub(super) fn is_same_file(a: &Path, b: &Path) -> bool {
 pub(super) fn numbers_before(place: &Path) -> Vec<u64> {
     let names = fs::read_dir(place).into_iter().flatten().flatten().map(|it| it.file_name());
     let numbers = names.filter_map(|it| it.to_str()?.strip_prefix("before-")?.parse().ok());
-    BTreeSet::from_iter(numbers).into_iter().collect()
+    numbers.collect_set().into_iter().collect()
 }
 
 impl Directory {

@@ -9,6 +9,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 use rustix::fs::{Mode, OFlags, open, statvfs};
 
@@ -53,7 +54,7 @@ impl Site<'_> {
         let Copied { directories, made } =
             self.copy_release(view.release, tree, linking, &|| false)?;
         let mut record =
-            Record { made: made.into_iter().collect(), ..Record::new(view.name(), limits) };
+            Record { made: made.into_iter().collect_map(), ..Record::new(view.name(), limits) };
         let own = match linking {
             Linking::Whole => directory.views.join(OWN),
             Linking::Entries => directory.path.clone(),

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{GroupName, ReleaseId, RevisionId};
 use baton_base::time;
@@ -415,7 +416,7 @@ impl<S: Supervisor> Service<S> {
             group: self.setup.group.clone(),
             tree: launch.tree.clone(),
             command: launch.spec.run.command.clone(),
-            env: proxies.into_iter().chain(launch.spec.run.env.clone()).collect(),
+            env: proxies.into_iter().chain(launch.spec.run.env.clone()).collect_map(),
         };
         let Launcher { config, slot, .. } = &self.setup.launcher;
         let other_slot = config.second.map(|_| config.unit_of(slot.other()).name);

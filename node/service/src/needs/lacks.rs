@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_spec::runtime::{Tool, is_package};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
@@ -133,7 +134,7 @@ pub(super) fn installed(list: &str) -> BTreeSet<&str> {
     let names = present
         .flat_map(str::lines)
         .filter_map(|it| it.strip_prefix("Package: ").or(it.strip_prefix("Provides: ")));
-    names.flat_map(|it| it.split(',')).filter_map(|it| it.split_whitespace().next()).collect()
+    names.flat_map(|it| it.split(',')).filter_map(|it| it.split_whitespace().next()).collect_set()
 }
 
 /// Returns the package that Debian's policy names for a library: libpq5 for libpq.so.5.
@@ -156,10 +157,9 @@ fn in_words(verb: &str, lacks: &[&Lack]) -> Option<String> {
     let names =
         Vec::from_iter(lacks.iter().map(|it| it.name.escape_debug().to_string())).join(", ");
     let packages =
-        BTreeSet::from_iter(lacks.iter().map(|it| it.package.as_str()).filter(|it| is_package(it)));
-    let tools = BTreeSet::from_iter(
-        lacks.iter().filter_map(|it| Tool::of_program(&it.name)).map(Tool::name),
-    );
+        lacks.iter().map(|it| it.package.as_str()).filter(|it| is_package(it)).collect_set();
+    let tools =
+        lacks.iter().filter_map(|it| Tool::of_program(&it.name)).map(Tool::name).collect_set();
     let install = (!packages.is_empty()).then(|| {
         let packages = Vec::from_iter(packages).join(" ");
         match find("apt-get") {
@@ -206,8 +206,7 @@ impl Lacks {
         if !demands.libraries.is_empty()
             && let Some(list) = output("ldconfig", "-p").await
         {
-            let known =
-                BTreeSet::from_iter(list.lines().filter_map(|it| it.split_whitespace().next()));
+            let known = list.lines().filter_map(|it| it.split_whitespace().next()).collect_set();
             let is_here = |name: &str| {
                 known.contains(name)
                     || name.contains('/')

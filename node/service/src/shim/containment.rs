@@ -14,6 +14,7 @@ use rustix::process::{Signal, kill_process};
 
 use super::identity::{Stat, to_pid};
 use super::message::Containment;
+use baton_base::collect::CollectTree as _;
 
 /// Levels of cgroups below the service's own that are searched. Deeper ones exist only where somebody wants to
 /// hide.
@@ -218,7 +219,7 @@ fn bears(pid: u32, mark: &str) -> bool {
 fn all_processes() -> BTreeMap<u32, Stat> {
     let Ok(entries) = fs::read_dir("/proc") else { return BTreeMap::new() };
     let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter_map(|pid| Some((pid, Stat::of(pid).ok()?))).collect()
+    pids.filter_map(|pid| Some((pid, Stat::of(pid).ok()?))).collect_map()
 }
 
 #[cfg(test)]

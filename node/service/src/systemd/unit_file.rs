@@ -1,11 +1,11 @@
 //! Unit file for a service that has no unit of its own. With it, systemd starts the service at boot and after a crash,
 //! also without baton.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_spec::service::Run;
 
 use super::environment::Exports;
@@ -244,7 +244,7 @@ pub(crate) fn write(name: &str, text: &str) -> io::Result<bool> {
 
 /// Returns the text of a file for `EnvironmentFile=`.
 pub fn variables<'a>(variables: impl Iterator<Item = (&'a str, &'a str)>) -> String {
-    let variables: BTreeMap<_, _> = variables.collect();
+    let variables = variables.collect_map();
     let line = |(name, value): (&str, &str)| {
         let mut escaped = String::with_capacity(value.len());
         for sign in value.chars() {

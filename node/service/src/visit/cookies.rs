@@ -1,6 +1,5 @@
 //! Cookies of one page view. A visit stays on one site and lasts for seconds, so their attributes do not matter.
 
-use baton_release::header::ReadHeader as _;
 use std::collections::BTreeMap;
 
 /// Bytes of all cookies. nginx refuses a header of 8 KB by default.

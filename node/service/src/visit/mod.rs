@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use baton_base::limits::PAGE_BYTES_MAX;
 use baton_base::text;
-use baton_release::header::ReadHeader as _;
 use baton_rollout::agent::visit::{Answer, Kind, Site, Stop};
 use baton_spec::question::HttpQuestion;
 use futures::StreamExt as _;

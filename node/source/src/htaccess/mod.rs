@@ -11,6 +11,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_files::saved;
 use baton_spec::site::{ANY_DIRECTORY, CLOSED_MAX, check_closed, closes};
 
@@ -122,17 +123,20 @@ impl<'a> Coverage<'a> {
     /// Returns the entries for `closed`: a directory or an extension as a whole if nothing in it is open, and otherwise single files.
     fn close(&mut self, site: &'a Site<'_>, files: &[PathBuf]) -> Vec<String> {
         let words = words(site);
-        let mut directories = BTreeSet::from_iter(
-            files.iter().flat_map(|file| file.ancestors().skip(1)).map(Path::to_owned),
-        );
+        let mut directories = files
+            .iter()
+            .flat_map(|file| file.ancestors().skip(1))
+            .map(Path::to_owned)
+            .collect_set();
         directories.retain(|directory| !is_hidden(directory));
         let visible = files.iter().filter(|file| !is_hidden(file));
         let requests = Vec::from_iter(visible.map(|file| (file.clone(), site.refusal(file))));
-        let hiding = BTreeSet::from_iter(requests.iter().filter_map(|(_, rule)| *rule));
+        let hiding = requests.iter().filter_map(|(_, rule)| *rule).collect_set();
         // `closed` holds in any letter case.
-        let known = BTreeSet::from_iter(
-            directories.iter().map(|directory| directory.as_os_str().to_ascii_lowercase()),
-        );
+        let known = directories
+            .iter()
+            .map(|directory| directory.as_os_str().to_ascii_lowercase())
+            .collect_set();
         let missing = later_directories(site, &words, &hiding).into_iter();
         for directory in
             missing.filter(|directory| !known.contains(&directory.as_os_str().to_ascii_lowercase()))
@@ -158,7 +162,7 @@ impl<'a> Coverage<'a> {
             later.extend(own);
         }
         let open = requests.iter().chain(&later).filter(|(_, rule)| rule.is_none());
-        let mut open = BTreeSet::from_iter(open.flat_map(|(path, _)| path.ancestors().skip(1)));
+        let mut open = open.flat_map(|(path, _)| path.ancestors().skip(1)).collect_set();
         let is_root_closed = !open.contains(site.root);
         open.extend(site.root.ancestors());
         let mut closed = BTreeSet::new();
@@ -210,10 +214,7 @@ impl<'a> Coverage<'a> {
         }
         let open_files =
             requests.iter().filter(|(_, rule)| rule.is_none()).map(|(path, _)| path.as_path());
-        compact(
-            closed,
-            &BTreeSet::from_iter(open_files.chain([site.root]).flat_map(Path::ancestors)),
-        )
+        compact(closed, &open_files.chain([site.root]).flat_map(Path::ancestors).collect_set())
     }
 
     /// Returns the rules of one file that the entries do not replace.
@@ -331,7 +332,7 @@ fn words(site: &Site<'_>) -> BTreeSet<String> {
             words.extend(parts.filter(|word| word.len() > 1).map(str::to_owned));
         }
     }
-    words.into_iter().take(WORDS_MAX).collect()
+    words.into_iter().take(WORDS_MAX).collect_set()
 }
 
 /// Returns the directories that a rule refuses by name, whether the project has them or not. A rewritten one could be a route, unless
@@ -368,7 +369,7 @@ fn later_directories(
                 .map(|start| own.join(start)),
         )
     };
-    let mut parents = BTreeSet::from_iter(site.files.keys().flat_map(starts));
+    let mut parents = site.files.keys().flat_map(starts).collect_set();
     parents.retain(|parent| !is_refused(&parent.join("a1")));
     let all = parents.iter().flat_map(|parent| words.iter().map(|word| parent.join(word)));
     all.filter(|directory| is_refused(directory)).collect()

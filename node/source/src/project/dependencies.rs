@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::files::Project;
+use baton_base::collect::CollectTree as _;
 
 /// Manifests in JSON or TOML, each with a table whose keys are packages.
 const TABLES: [(&str, &str); 6] = [
@@ -57,7 +58,7 @@ impl Dependencies {
         for (_, provider) in pairs.filter(|(key, _)| key.trim() == "provider") {
             names.extend(provider.split('"').nth(1).map(|name| format!("prisma/{name}")));
         }
-        Self(names.iter().map(|name| name.to_ascii_lowercase()).collect())
+        Self(names.iter().map(|name| name.to_ascii_lowercase()).collect_set())
     }
 
     pub(super) fn has(&self, name: &str) -> bool {

@@ -4,8 +4,9 @@
 //! has matched, a file that a condition has found, or a value of `let`. `<name.module>` is a file as a Python module, `<name.path>` the
 //! reverse, `<name.package>` its first directory, and `<name.name>` its name without its endings. `<top>` is the way to the top of the workspace.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_spec::runtime::Tool;
 use serde::Deserialize;
 
@@ -191,7 +192,7 @@ impl Knowledge {
         if !found.is_empty() {
             return Ok(found);
         }
-        let names = BTreeSet::from_iter(self.frameworks.iter().flat_map(Rule::keys));
+        let names = self.frameworks.iter().flat_map(Rule::keys).collect_set();
         Err(format!(
             "baton knows no framework {typed:?}. It knows: {}",
             Vec::from_iter(names).join(", ")

@@ -28,6 +28,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::ServiceName;
 
 use crate::working_copy::WorkingCopy;
@@ -163,7 +164,7 @@ pub fn propose(
 
 /// Returns the values of variables that a project declares for any kind of release.
 fn settings(declared: &[Declared]) -> BTreeMap<String, String> {
-    declared.iter().flat_map(|file| file.settings.clone()).collect()
+    declared.iter().flat_map(|file| file.settings.clone()).collect_map()
 }
 
 /// Returns the proposal of the framework that fits. A command in the Procfile counts for more than a vague one.

@@ -1,8 +1,9 @@
 //! Proposals from what a project declares. That comes before what baton knows of its framework, and whatever is left over is named.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::limits::{TASKS_MAX, WORKERS_MAX};
 use baton_spec::container::check_variable;
 use regex_lite::Regex;
@@ -151,7 +152,7 @@ impl Proposal {
         );
 
         for of in declared {
-            let others = BTreeSet::from_iter(of.ports.iter().filter(|it| Some(**it) != port));
+            let others = of.ports.iter().filter(|it| Some(**it) != port).collect_set();
             it.unused.extend(others.iter().map(|port| format!("the port {port} of {}", of.file)));
         }
 
@@ -285,7 +286,7 @@ impl Proposal {
     /// Gives each tool the version that the project declares, also by the images of the Dockerfiles that are `passed` over.
     pub(super) fn choose_versions(&mut self, project: &Project, passed: &[Candidate]) {
         let images = Vec::from_iter(passed.iter().flat_map(|it| it.dockerfile.bases()));
-        for tool in BTreeSet::from_iter(self.all.runtime.clone()) {
+        for tool in self.all.runtime.clone().collect_set() {
             let Choice { version, source, unused } = versions::of(project, tool, &images);
             let name = tool.name();
             self.unused.extend(unused);

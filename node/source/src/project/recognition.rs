@@ -1,6 +1,6 @@
 //! Applies the entries to a project.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use regex_lite::{Captures, Regex, RegexBuilder};
 
@@ -8,6 +8,7 @@ use super::dependencies::Dependencies;
 use super::files::{Project, is_plain};
 use super::knowledge::{Condition, Knowledge, Rule, Search};
 use super::proposal::Proposal;
+use baton_base::collect::CollectTree as _;
 
 type Facts = BTreeMap<String, String>;
 
@@ -184,9 +185,10 @@ impl<'a> Recognition<'a> {
         );
         if let Some((fact, wanted)) = search.dummies.as_ref().zip(wanted.as_ref()) {
             let text = String::from_iter(paths.iter().filter_map(|it| self.project.read(it).ok()));
-            let names = BTreeSet::from_iter(
-                wanted.captures_iter(&text).filter_map(|it| Some(it.name("name")?.as_str())),
-            );
+            let names = wanted
+                .captures_iter(&text)
+                .filter_map(|it| Some(it.name("name")?.as_str()))
+                .collect_set();
             facts.insert(
                 fact.clone(),
                 names.iter().map(|it| format!("{it}=${{{it}:-1}} ")).collect(),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use baton_api::view::{GroupView, NodeView};
+use baton_base::collect::CollectTree as _;
 use baton_mesh::trust::certificate::MemberRole;
 use toml_edit::value;
 
@@ -259,7 +260,7 @@ impl Proposal {
         let all = &self.all;
         let lines = servers.iter().enumerate().filter_map(|(number, server)| {
             let of_build = all.build_packages.iter().chain(&all.build_tools).filter(|_| number == 0);
-            let packages = BTreeSet::from_iter(all.packages.iter().chain(of_build).map(String::as_str));
+            let packages = all.packages.iter().chain(of_build).map(String::as_str).collect_set();
             let as_root = mesh.as_root.get(*server).filter(|_| !packages.is_empty())?;
             Some(format!(
                 "{as_root} apt-get -qq update && {as_root} apt-get -qq install --no-install-recommends {}",

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_mesh::membership::FULL_MESH_MAX;
@@ -62,7 +63,7 @@ pub(crate) fn receive(answer: &[u8]) -> Option<NodeHealth> {
 /// Returns the nodes to ask for a self-check. In a large mesh, these are only the neighbors of this node.
 pub(crate) fn nodes_to_ask(node: &Node) -> Vec<(NodeId, String)> {
     let members = node.fleet().members();
-    let neighbors: BTreeSet<_> = node.connected().chain([node.id()]).collect();
+    let neighbors = node.connected().chain([node.id()]).collect_set();
     let asked = |id: &NodeId| members.len() <= FULL_MESH_MAX || neighbors.contains(id);
     let asked = members.iter().filter(|(id, _)| asked(id));
     asked.map(|(id, member)| (*id, member.name.to_string())).collect()
@@ -117,7 +118,7 @@ impl SelfCheck {
                 .filter_map(|(id, it)| Some((fleet.members().get(id)?, it.ports)));
             members
                 .flat_map(|(member, ports)| ports.balanced().map(|slot| slot.of(&member.name)))
-                .collect()
+                .collect_set()
         };
         let adopted = config.groups.iter().filter(|(_, group)| group.unit.is_adopted());
         let backends = &config.balancer.backends;
@@ -157,7 +158,7 @@ impl SelfCheck {
                 socket: config.balancer.haproxy.clone(),
                 backends: backends.clone(),
             },
-            groups: groups.map(|(name, group)| (name.clone(), names(group))).collect(),
+            groups: groups.map(|(name, group)| (name.clone(), names(group))).collect_map(),
         }
     }
 
@@ -184,7 +185,7 @@ impl SelfCheck {
                 .groups
                 .keys()
                 .map(|group| (group.clone(), Fitness::variables_of(&config, group)));
-            all.filter(|(_, problems)| !problems.is_empty()).collect()
+            all.filter(|(_, problems)| !problems.is_empty()).collect_map()
         });
         let (config, groups, setup, scrub) =
             (Arc::clone(&self.config), self.all_groups.clone(), self.setup, self.scrub);
@@ -233,7 +234,7 @@ fn damaged_releases(node: &Node) -> BTreeMap<String, String> {
         let damage = library.damage(signed.id()).filter(|_| library.is_damaged(signed.id()))?;
         Some((format!("{} {}", header.service, header.version), damage.to_owned()))
     });
-    damaged.collect()
+    damaged.collect_map()
 }
 
 /// Blocks.

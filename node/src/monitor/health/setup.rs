@@ -5,6 +5,7 @@ use std::fs::DirEntry;
 
 use baton_api::health::LocalSetup;
 use baton_balancer::program;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_host::config::Config;
 use baton_host::nginx::site_settings::Hop;
@@ -71,18 +72,18 @@ impl Setup {
             .chain(config.builds.keys())
             .chain(config.balancer.groups().map(|(name, _)| name));
         Self {
-            groups: groups.collect(),
+            groups: groups.collect_map(),
             removed: named
                 .filter(|name| fleet.check_joinable(name, own).is_err())
                 .cloned()
-                .collect(),
+                .collect_set(),
         }
     }
 
     /// Returns what is missing or differs for each group. Blocks.
     pub(super) fn drift(&self) -> BTreeMap<GroupName, Vec<String>> {
         let all = self.groups.iter().map(|(group, wanted)| (group.clone(), wanted.drift(group)));
-        all.filter(|(_, names)| !names.is_empty()).collect()
+        all.filter(|(_, names)| !names.is_empty()).collect_map()
     }
 
     /// Returns the sites of files whose nginx does not run. Without a probe, nothing else shows that. Blocks.
@@ -105,8 +106,11 @@ impl Setup {
         let followers = follower_state::load(&config.data_dir, all_groups);
         LocalSetup {
             notifications: config.notifications.keys().cloned().collect(),
-            follows: followers.into_iter().map(|state| (state.group, state.arguments)).collect(),
-            lines: lines.collect(),
+            follows: followers
+                .into_iter()
+                .map(|state| (state.group, state.arguments))
+                .collect_map(),
+            lines: lines.collect_map(),
             removed_groups: self.removed.iter().cloned().collect(),
         }
     }

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use baton_base::backoff::Backoff;
+use baton_base::collect::CollectTree as _;
 use baton_rollout::monitor::claims::{Claim, NotificationId, SEND_WITHIN, Turn};
 use baton_rollout::monitor::event::{Event, EventKind};
 use futures::future::join_all;
@@ -73,7 +74,7 @@ pub(crate) struct Notifier {
 impl Notifier {
     pub(crate) fn new(config: &Config) -> Self {
         let names = config.notifications.keys();
-        let deliveries = names.map(|name| (name.clone(), Deliveries::default())).collect();
+        let deliveries = names.map(|name| (name.clone(), Deliveries::default())).collect_map();
         Self {
             destinations: Arc::new(config.notifications.clone()),
             deliveries: Arc::new(Mutex::new(deliveries)),
@@ -98,7 +99,7 @@ impl Notifier {
         self.deliveries()
             .iter()
             .filter_map(|(name, deliveries)| Some((name.clone(), deliveries.error.clone()?)))
-            .collect()
+            .collect_map()
     }
 
     /// Sends events until the node ends.

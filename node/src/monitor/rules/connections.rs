@@ -1,18 +1,17 @@
 //! Check of the connections between the servers. Each server tries to connect to all others.
 
-use std::collections::BTreeSet;
-
 use super::Observations;
 use baton_api::finding::{Finding, FindingKind};
 use baton_api::fix::Fix;
 use baton_api::health::{DialFailure, Unreachable};
 use baton_api::view::{NAMED_MAX, named};
+use baton_base::collect::CollectTree as _;
 
 /// Names servers that do not answer, and ports that are closed, also if only in one direction.
 pub fn check(seen: &Observations) -> Vec<Finding> {
     let failed = seen.health.nodes.iter().flat_map(|node| &node.unreachable);
     let names = failed.map(|it| &it.node).chain(&seen.health.silent);
-    let names: BTreeSet<_> = names.map(String::as_str).collect();
+    let names = names.map(String::as_str).collect_set();
     names.into_iter().map(|name| judge(seen, name)).collect()
 }
 

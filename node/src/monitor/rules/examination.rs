@@ -13,6 +13,7 @@ use baton_api::exit::Failed;
 use baton_api::finding::Finding;
 use baton_api::fix::{Fix, Reader};
 use baton_api::view::{SiteView, Status};
+use baton_base::collect::CollectTree as _;
 
 /// Time in which the voters elect a leader, with a margin.
 const ELECTED_WITHIN: Duration = Duration::from_secs(10);
@@ -139,5 +140,5 @@ async fn sites_of(client: &Client, status: &Status) -> BTreeMap<String, Vec<Site
     let groups = status.groups.iter().filter(|it| it.version.is_some() && !it.watchers.is_empty());
     let asked =
         groups.map(async |it| (it.name.clone(), client.sites(&it.name).await.unwrap_or_default()));
-    join_all(asked).await.into_iter().collect()
+    join_all(asked).await.into_iter().collect_map()
 }

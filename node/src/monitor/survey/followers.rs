@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_rollout::monitor::followers::{Presence, Sighting};
 use serde::{Deserialize, Serialize};
@@ -32,9 +33,11 @@ impl Followers {
         health: &MeshHealth,
     ) {
         let members = handle.look(|this, _| {
-            BTreeMap::from_iter(
-                this.fleet().members().iter().map(|(id, member)| (member.name.to_string(), *id)),
-            )
+            this.fleet()
+                .members()
+                .iter()
+                .map(|(id, member)| (member.name.to_string(), *id))
+                .collect_map()
         });
         let Some(members) = members.await else { return };
         self.0.retain(|name, known| {

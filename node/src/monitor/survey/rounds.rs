@@ -1,9 +1,9 @@
 //! Loop that renews the survey, or copies the leader's.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::LogIndex;
 use baton_mesh::membership::FULL_MESH_MAX;
 
@@ -128,8 +128,7 @@ impl Rounds {
         let seen = survey.beside(status(monitor).await?);
         let present = seen.judge(|_| true);
         self.has_problems = present.iter().any(|finding| finding.kind != FindingKind::Voters);
-        let found =
-            BTreeMap::from_iter(present.iter().map(|finding| (finding.id(), finding.clone())));
+        let found = present.iter().map(|finding| (finding.id(), finding.clone())).collect_map();
         let is_obscured = |finding: &Finding| !leads || seen.obscure(finding, &present);
         let changes = survey.tracker.observe(clock::wall(), found, is_obscured);
         news::add(&mut survey.news, changes, clock::wall());
@@ -143,8 +142,12 @@ impl Rounds {
         }
         let unreachable =
             health.nodes.iter().flat_map(|node| &node.unreachable).map(|failed| &failed.node);
-        Dials::Only(BTreeSet::from_iter(
-            unreachable.chain(&health.silent).chain(status.silent.iter().flatten()).cloned(),
-        ))
+        Dials::Only(
+            unreachable
+                .chain(&health.silent)
+                .chain(status.silent.iter().flatten())
+                .cloned()
+                .collect_set(),
+        )
     }
 }

@@ -1,12 +1,12 @@
 //! Calls about the document of a group.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::extract::{Path, State};
 use baton_api::document::{DocumentRequest, DocumentView};
 use baton_api::problem::{Problem, ProblemKind};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::level::Level;
 use baton_protocol::node::Operation;
@@ -68,9 +68,10 @@ pub(crate) async fn replace(
                 && before.policy.strategy != Strategy::BlueGreen);
         let members =
             fleet.groups().get(&order.group).into_iter().flat_map(|group| group.present());
-        let servers = BTreeSet::from_iter(
-            members.chain(&order.definition.servers | &order.definition.balancers).filter(|_| asks),
-        );
+        let servers = members
+            .chain(&order.definition.servers | &order.definition.balancers)
+            .filter(|_| asks)
+            .collect_set();
         // An older baton never answers.
         let patience = if fleet.level() >= Level::SIXTH && !is_policy {
             RELOADED_WITHIN

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ServiceName};
 use baton_release::header::ReadHeader as _;
 use baton_spec::task::TaskTitle;
@@ -69,7 +70,8 @@ pub(crate) async fn lacking(
         None => needs::of_group(&node, group.clone()).await.unwrap_or_default(),
     };
     Ok(Json(
-        needs::ask(&node, group, servers.iter().map(ToString::to_string).collect(), demands).await,
+        needs::ask(&node, group, servers.iter().map(ToString::to_string).collect_set(), demands)
+            .await,
     ))
 }
 

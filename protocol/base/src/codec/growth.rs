@@ -181,6 +181,7 @@ impl InnerFrame {
 pub mod entry_frame {
     use super::{Deserializer, InnerFrame, Mutant, Serializer, mutant};
 
+    /// Writes the frame, for serde's `with`.
     pub fn serialize<S: Serializer>(frame: &[u8], to: S) -> Result<S::Ok, S::Error> {
         if mutant::active(Mutant::UnknownEntrySkipped) {
             return to.serialize_bytes(frame);
@@ -188,6 +189,7 @@ pub mod entry_frame {
         InnerFrame::serialize(frame, to)
     }
 
+    /// Reads the frame, for serde's `with`.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
         InnerFrame::deserialize(from)
     }

@@ -8,6 +8,7 @@ use super::raft_types::StateRole;
 use super::voter::Voter;
 use super::voter_set::{VoterChange, VoterChangeError};
 use baton_base::codec;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{LogIndex, NodeId, VoterId};
 use baton_base::limits::{COMMAND_BYTES_MAX, LOG_TAIL_BYTES};
 
@@ -30,7 +31,7 @@ impl Voter {
                 },
             )
         });
-        progress.collect()
+        progress.collect_map()
     }
 
     /// Returns the index of the last entry of the log, committed or not.

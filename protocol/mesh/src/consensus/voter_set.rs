@@ -8,6 +8,7 @@ use super::config::MEMBERS_MAX;
 use super::raft_types::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
 };
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, VoterId};
 
 /// Voters and learners at one index of the log.
@@ -65,14 +66,14 @@ impl VoterSet {
 
     /// Returns the membership after `change`, which raft-rs describes by `state`.
     pub(super) fn after(&self, change: &VoterChange, state: &ConfState) -> Self {
-        let mut nodes: BTreeMap<VoterId, NodeId> = self.all().collect();
+        let mut nodes: BTreeMap<VoterId, NodeId> = self.all().collect_map();
         if let VoterChange::Found { voter, node } | VoterChange::AddLearner { voter, node } = change
         {
             nodes.insert(*voter, *node);
         }
         let named = |ids: &[u64]| {
             let ids = ids.iter().map(|id| VoterId(*id));
-            ids.filter_map(|id| nodes.get(&id).map(|node| (id, *node))).collect()
+            ids.filter_map(|id| nodes.get(&id).map(|node| (id, *node))).collect_map()
         };
         Self {
             voters: named(state.get_voters()),

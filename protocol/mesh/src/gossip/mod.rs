@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::signed_header::{ReleaseSignature, SignedHeader};
 use baton_base::assertion;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{LogIndex, NodeId, ReleaseId, Term};
 use baton_base::limits::{COMMAND_BYTES_MAX, CONTROL_FRAME_BYTES_MAX};
 use baton_base::machine::Machine;
@@ -161,7 +162,7 @@ impl Gossip {
     fn pull(&mut self, now: Instant, from: NodeId, ids: &[ReleaseId]) {
         let room = self.requests.room_for(from);
         let wanted = |id: &ReleaseId| !self.requests.contains(*id) && !self.is_had(now, *id);
-        let wanted: BTreeSet<_> = ids.iter().copied().filter(wanted).take(room).collect();
+        let wanted = ids.iter().copied().filter(wanted).take(room).collect_set();
         if let Some(neighbor) = self.neighbors.get_mut(&from) {
             ids.iter().for_each(|id| neighbor.learns(*id));
         }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::membership::{Address, Roster};
 use baton_base::codec;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
@@ -31,7 +32,7 @@ impl AddressBook {
     /// Restores the book from disk. A book that cannot be read counts as empty; the bootstrap addresses are left.
     pub(super) fn restore(&mut self, bytes: &[u8]) {
         let stored: BTreeMap<NodeId, Vec<Address>> = codec::decode(bytes).unwrap_or_default();
-        self.known = stored.into_iter().take(BOOK_MAX).collect();
+        self.known = stored.into_iter().take(BOOK_MAX).collect_map();
         for addresses in self.known.values_mut() {
             addresses.truncate(ADDRESSES_PER_NODE);
         }
@@ -41,7 +42,7 @@ impl AddressBook {
     /// Updates the book from the roster: the neighbors and the voters first, then as many others as there is
     /// room for. Nodes that are no longer members are dropped.
     pub(super) fn follow(&mut self, me: NodeId, roster: &Roster, near: &BTreeSet<NodeId>) {
-        let first: BTreeSet<_> = roster.voters().chain(near.iter().copied()).collect();
+        let first = roster.voters().chain(near.iter().copied()).collect_set();
         let others = roster.nodes().filter(|node| !first.contains(node));
         let ranked = first.iter().copied().chain(others).filter(|node| *node != me);
         let old = core::mem::take(&mut self.known);

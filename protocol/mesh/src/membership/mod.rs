@@ -36,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use baton_base::assertion;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ZoneName};
 use baton_base::machine::Machine;
 use baton_base::rng::Rng;
@@ -257,7 +258,7 @@ impl Membership {
     fn disconnected(&mut self, now: Instant, node: NodeId) {
         let Some(link) = self.links.remove(&node) else { return };
         let good = link.admitted && now.since(link.since) >= LASTED;
-        let known: BTreeSet<_> = link.address.into_iter().chain(self.addresses(node)).collect();
+        let known = link.address.into_iter().chain(self.addresses(node)).collect_set();
         for address in known {
             match good {
                 true => self.dialer.lasted(now, &address),

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use crate::membership::Address;
 use crate::membership::circles::Circles;
 use crate::membership::view::ZONE_CIRCLE_MIN;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ZoneName};
 
 /// Member in the roster.
@@ -37,9 +38,9 @@ impl PartialEq for Roster {
 
 impl FromIterator<RosterEntry> for Roster {
     fn from_iter<I: IntoIterator<Item = RosterEntry>>(entries: I) -> Self {
-        let entries: BTreeMap<_, _> =
-            entries.into_iter().map(|entry| (entry.node, entry)).collect();
-        let voters = entries.values().filter(|entry| entry.voter).map(|entry| entry.node).collect();
+        let entries = entries.into_iter().map(|entry| (entry.node, entry)).collect_map();
+        let voters =
+            entries.values().filter(|entry| entry.voter).map(|entry| entry.node).collect_set();
         Self { entries, voters, circles: OnceLock::new() }
     }
 }

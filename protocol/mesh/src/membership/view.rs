@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::membership::Roster;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 
 /// Maximum number of members that are all connected to each other.
@@ -29,10 +30,10 @@ pub(super) const ZONE_CIRCLE_MIN: usize = 2 * ZONE_REACH + 1;
 /// Returns the neighbors of `me`, not counting the leader.
 pub(super) fn choose(me: NodeId, roster: &Roster) -> BTreeSet<NodeId> {
     if roster.len() <= FULL_MESH_MAX {
-        return roster.nodes().filter(|node| *node != me).collect();
+        return roster.nodes().filter(|node| *node != me).collect_set();
     }
     let circles = roster.circles();
-    let mut view: BTreeSet<_> = circles.in_mesh(me).collect();
+    let mut view = circles.in_mesh(me).collect_set();
     if let Some(entry) = roster.get(me) {
         view.extend(circles.in_zone(me, &entry.zone, ZONE_REACH));
     }

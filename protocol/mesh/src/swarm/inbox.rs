@@ -1,13 +1,12 @@
 //! Handles the messages of neighbors. Any of them may be a lie.
 
-use std::collections::BTreeSet;
-
 use super::event::{Misbehavior, Output, TransferCommand};
 use super::machine::Swarm;
 use super::neighbor::SwarmNeighbor;
 use super::object::View;
 use super::uploads::UploadKey;
 use super::{Bitmap, ObjectId, SwarmMessage};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
@@ -200,7 +199,7 @@ impl Swarm {
     fn canceled(&mut self, id: ObjectId, from: NodeId, indexes: &[u32]) {
         let view = self.objects.get_mut(&id).and_then(|object| object.views.get_mut(&from));
         let Some(view) = view else { return };
-        let canceled: BTreeSet<_> = indexes.iter().collect();
+        let canceled = indexes.iter().collect_set();
         view.requests.retain(|index| !canceled.contains(index));
         view.owed.retain(|index| !canceled.contains(index));
         for &index in indexes {

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Bitmap;
 use super::neighbor::blend;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
@@ -84,7 +85,7 @@ pub(super) struct Seeding {
 impl Seeding {
     pub fn new(chunks: u32, rng: &mut Rng) -> Self {
         Self {
-            unsent: (0..chunks).collect(),
+            unsent: (0..chunks).collect_set(),
             start: u32::try_from(rng.below(u64::from(chunks))).unwrap_or(0),
             sent: 0,
             entrusted: BTreeMap::new(),

@@ -5,12 +5,13 @@
 //! supplies the others before their time is over (as in Nonnenmacher and Biersack, "Scalable feedback for large groups", 1999).
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::announce::Tell;
 use super::machine::Swarm;
 use super::object::View;
 use super::{ObjectId, Part, SwarmMessage};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
@@ -80,8 +81,8 @@ impl Swarm {
     /// Tells an origin in a large mesh how many zones this node can supply. Not every node there has a neighbor in each.
     pub(super) fn tell_reach(&mut self, origin: NodeId) {
         if self.is_large() {
-            let zones: BTreeSet<_> =
-                self.links.values().map(|link| &link.zone).chain([&self.zone]).collect();
+            let zones =
+                self.links.values().map(|link| &link.zone).chain([&self.zone]).collect_set();
             let zones = u8::try_from(zones.len()).unwrap_or(u8::MAX);
             self.send(origin, SwarmMessage::Reach { zones });
         }

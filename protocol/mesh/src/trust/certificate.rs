@@ -2,7 +2,6 @@
 
 use core::fmt;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::trust::credential::Scope;
@@ -28,7 +27,8 @@ pub struct Grant {
 }
 
 /// Groups in which a server may take part.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ServerRights {
     /// Groups whose service the server may run. It gets only the releases of these.
     pub groups: Scope<GroupName>,
@@ -64,20 +64,20 @@ impl fmt::Display for ServerRights {
 }
 
 /// Grant of a token as the root key has signed it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SignedGrant {
     /// Encoded [`Grant`].
     #[serde(with = "serde_bytes")]
-    #[schemars(with = "Vec<u8>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Vec<u8>"))]
     pub bytes: Vec<u8>,
     /// Signature of `bytes` by the root key.
     pub by_root: Signature,
 }
 
 /// Role of a node in the mesh.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum MemberRole {
     /// Node that runs services.

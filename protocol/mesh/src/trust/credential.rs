@@ -8,7 +8,6 @@ use core::fmt;
 use core::str::FromStr;
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::trust::armor::{self, ArmorError};
@@ -48,7 +47,8 @@ pub struct Credential {
 }
 
 /// Releases and orders that a key may sign.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Rights {
     /// Services whose releases the key may sign.
     pub services: Scope<ServiceName>,
@@ -58,14 +58,13 @@ pub struct Rights {
     pub groups: Scope<GroupName>,
     /// Further rights in the groups of `deployments`.
     #[serde(default, with = "Field::<6>")]
-    #[schemars(with = "BTreeSet<Permission>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "BTreeSet<Permission>"))]
     pub permissions: BTreeSet<Permission>,
 }
 
 /// Right of a key in the groups to which it deploys.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Permission {
     /// List the rollouts, and abort or roll back one that the key has ordered.
@@ -118,7 +117,8 @@ impl Rights {
 }
 
 /// Services or groups that a right is for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub enum Scope<T: Ord> {
     /// All, also those that are still to come.
     All,
@@ -195,11 +195,12 @@ impl Credential {
 }
 
 /// Credential as the root key has signed it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SignedCredential {
     /// Frame of a [`Credential`].
     #[serde(with = "serde_bytes")]
-    #[schemars(with = "Vec<u8>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Vec<u8>"))]
     pub bytes: Vec<u8>,
     /// Signature of `bytes` by the root key.
     pub by_root: Signature,

@@ -6,14 +6,14 @@ use ed25519_dalek::{Signer, SigningKey, VerifyingKey};
 
 use crate::trust::passed_check::Check;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Ed25519 signature.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Signature(
     #[serde(with = "serde_bytes")]
-    #[schemars(with = "Vec<u8>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Vec<u8>"))]
     pub Vec<u8>,
 );
 

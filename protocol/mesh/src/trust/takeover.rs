@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::trust::key::Signature;
@@ -31,11 +30,12 @@ pub struct Takeover {
 }
 
 /// Takeover as the root key has signed it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SignedTakeover {
     /// Encoded [`Takeover`].
     #[serde(with = "serde_bytes")]
-    #[schemars(with = "Vec<u8>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Vec<u8>"))]
     pub bytes: Vec<u8>,
     /// Signature of `bytes` by the root key.
     pub by_root: Signature,

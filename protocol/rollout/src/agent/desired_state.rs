@@ -15,6 +15,7 @@ use crate::fleet::job::{OpenRun, RunId};
 use crate::fleet::maintenance::Maintenance;
 use crate::fleet::permit::{Permit, RolloutStep};
 use crate::fleet::rollout::Rollout;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, NodeId, PermitId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
@@ -73,18 +74,18 @@ impl DesiredState {
         });
         let mut desired =
             Self { incarnation, level: fleet.level(), maintenance, ..Self::default() };
-        desired.runs = fleet.open_runs().filter(|(_, run)| run.node == node).collect();
+        desired.runs = fleet.open_runs().filter(|(_, run)| run.node == node).collect_map();
         let of_runs = desired.runs.values().map(|run| run.release);
         let in_use = of_runs.chain(task.as_ref().map(|task| task.run.release));
         let signed = |id| Some((id, fleet.releases().get(&id)?.signed.clone()));
-        desired.wanted = in_use.filter_map(signed).collect();
+        desired.wanted = in_use.filter_map(signed).collect_map();
         let removed = fleet.uncleared_groups().filter(|(_, left)| left.contains(&node));
-        desired.removed = removed.map(|(name, _)| name.clone()).collect();
+        desired.removed = removed.map(|(name, _)| name.clone()).collect_set();
         desired.abandoned = fleet.abandoned().to_vec();
         desired.task = task;
-        desired.inherited = fleet.inherited().map(|(id, it)| (id, it.signed.clone())).collect();
+        desired.inherited = fleet.inherited().map(|(id, it)| (id, it.signed.clone())).collect_map();
         desired.workers =
-            desired.removed.iter().map(|name| (name.clone(), WorkerOrder::default())).collect();
+            desired.removed.iter().map(|name| (name.clone(), WorkerOrder::default())).collect_map();
         for (name, group) in fleet.groups() {
             desired.workers.extend(WorkerOrder::of(group, node).map(|order| (name.clone(), order)));
             for job in group.timetable.jobs.values() {
@@ -108,7 +109,7 @@ impl DesiredState {
                 .map(|it| (None, it)),
         };
         let task = self.task.as_ref().map(|task| (Some(task.permit), task.run.release));
-        self.assignments.values().filter_map(start).chain(task).collect()
+        self.assignments.values().filter_map(start).chain(task).collect_set()
     }
 
     fn add(

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::gate::GatedStage;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, Round};
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text;
@@ -155,7 +156,7 @@ impl GateMonitor {
     /// Returns the readings of all gates that this node can measure.
     pub(super) fn readings(&self) -> GateReadings {
         let gates = self.gates.iter().map(|gate| (gate.clone(), BTreeMap::new()));
-        let mut readings: GateReadings = gates.collect();
+        let mut readings: GateReadings = gates.collect_map();
         for ((gate, group), progress) in &self.progress {
             let of_gate = readings.entry(gate.clone()).or_default();
             of_gate.insert(group.clone(), progress.reading.clone());

@@ -2,7 +2,7 @@
 
 use core::net::IpAddr;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,7 @@ use crate::fleet::document::ports::of_slots;
 use crate::fleet::group::{Ports, Standing};
 use crate::slot::{SideBySide, Slot};
 use baton_base::backoff::Backoff;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
 use baton_mesh::membership::Address;
@@ -162,13 +163,15 @@ pub fn allowed_ports(
     let layout = definition.filter(|it| it.balancers.contains(&balancer)).map(|it| &it.layout);
     // The slots of a server change one after the other.
     let known = Vec::from_iter(ports.iter().copied().chain(list.values().map(|entry| entry.ports)));
-    let firsts = BTreeSet::from_iter(
-        known.iter().map(|it| it.service).chain(layout.and_then(|it| it.port).map(Some)),
-    );
+    let firsts = known
+        .iter()
+        .map(|it| it.service)
+        .chain(layout.and_then(|it| it.port).map(Some))
+        .collect_set();
     let seconds = known.iter().map(|it| Slot::Second.pick(of_slots(*it)));
-    let seconds = BTreeSet::from_iter(seconds.chain([None, layout.and_then(|it| it.second_port)]));
+    let seconds = seconds.chain([None, layout.and_then(|it| it.second_port)]).collect_set();
     let mut allowed = Vec::new();
-    for agent_check in BTreeSet::from_iter(ports.iter().map(|it| it.agent_check)) {
+    for agent_check in ports.iter().map(|it| it.agent_check).collect_set() {
         for service in &firsts {
             allowed.extend(seconds.iter().map(|second| Ports {
                 service: *service,
@@ -205,7 +208,7 @@ pub fn next_list(
     let place = |entry: &Entry| Some((entry.ip?, entry.ports.service));
     let is_proven =
         |entry: &Entry| entry.ip.is_some() && proven.get(&entry.node) == entry.ip.as_ref();
-    let taken = BTreeSet::from_iter(next.values().filter(|it| is_proven(it)).filter_map(place));
+    let taken = next.values().filter(|it| is_proven(it)).filter_map(place).collect_set();
     next.retain(|_, entry| is_proven(entry) || place(entry).is_none_or(|it| !taken.contains(&it)));
     (if next.is_empty() { list.clone() } else { next }, obstacles)
 }

@@ -55,6 +55,7 @@ use crate::fleet::task::TaskOutcome;
 use crate::slot::InstanceName;
 use baton_base::assertion;
 use baton_base::codec;
+use baton_base::collect::CollectTree as _;
 use baton_base::disk::{Batch, Key, Token};
 use baton_base::id::{
     GateName, GroupName, Incarnation, MeshId, Nonce, PermitId, ReleaseId, Round, ServiceName,
@@ -318,7 +319,7 @@ impl Agent {
     /// Returns the groups whose installed releases must not start after a boot; `None` while the log is awaited.
     pub fn stale_groups(&self) -> Option<BTreeSet<GroupName>> {
         let stale = self.controllers.iter().filter(|(_, it)| it.missed().is_some());
-        (self.log_wait == LogWait::Over).then(|| stale.map(|(name, _)| name.clone()).collect())
+        (self.log_wait == LogWait::Over).then(|| stale.map(|(name, _)| name.clone()).collect_set())
     }
 
     /// Returns whether no user depends on a slot of a group.
@@ -337,17 +338,17 @@ impl Agent {
         let mut report = Report {
             round: self.round,
             incarnation: self.incarnation,
-            staged: self.library.staged().collect(),
-            fetching: self.library.fetching().map(thousandths).collect(),
-            troubles: self.library.troubles().collect(),
+            staged: self.library.staged().collect_set(),
+            fetching: self.library.fetching().map(thousandths).collect_map(),
+            troubles: self.library.troubles().collect_map(),
             awaits_disk: self
                 .library
                 .releases()
                 .filter(|it| self.library.waits_for_disk(*it))
-                .collect(),
-            services: services.collect(),
+                .collect_set(),
+            services: services.collect_map(),
             out_under: self.out_under(),
-            balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect(),
+            balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect_map(),
             gates: self.gates.readings(),
             sites: self.sites.clone(),
             old_sites: self.old_sites.clone(),
@@ -359,7 +360,7 @@ impl Agent {
                 .iter()
                 .map(|(name, all)| (name.clone(), remark::for_leader(all)))
                 .filter(|(_, it)| !it.is_empty())
-                .collect(),
+                .collect_map(),
         };
         if self.desired.level < Level::SIXTH {
             report.lower_to_fifth();
@@ -415,7 +416,7 @@ impl Agent {
             .iter()
             .filter(|(_, controller)| !controller.is_restored(at, was_withdrawn));
         let delay = unready.clone().map(|(_, it)| it.time_to_return(at)).max().unwrap_or_default();
-        let unready = unready.map(|(name, _)| name.clone()).collect();
+        let unready = unready.map(|(name, _)| name.clone()).collect_set();
         self.maintenance.advance(now, incarnation, (&unready, delay));
         while let Some(output) = self.maintenance.poll_output() {
             let output = match output {
@@ -652,7 +653,7 @@ impl Agent {
 
     /// Returns releases that this node's groups run, roll out or may roll back to.
     fn needed(&self) -> BTreeSet<ReleaseId> {
-        let mut needed: BTreeSet<_> = self.desired.wanted.keys().copied().collect();
+        let mut needed = self.desired.wanted.keys().copied().collect_set();
         needed.extend(self.requested.keys().chain(self.desired.inherited.keys()));
         needed.extend(self.jobs.needs());
         needed.extend(self.controllers.values().flat_map(ServiceController::needs));
@@ -677,7 +678,7 @@ impl Agent {
     fn make_room(&mut self, release: Option<ReleaseId>, missing: u64) -> bool {
         let needed = self.needed();
         let sizes = self.library.headers().map(|(signed, it)| (signed.id(), it.size_bytes.max(1)));
-        let sizes: BTreeMap<_, _> = sizes.filter(|(id, _)| !needed.contains(id)).collect();
+        let sizes = sizes.filter(|(id, _)| !needed.contains(id)).collect_map();
         let (mut going, mut freed) = (BTreeSet::new(), 0u64);
         for least in
             self.optional_releases().into_iter().rev().take_while(|it| Some(*it) != release)
@@ -693,7 +694,7 @@ impl Agent {
         if going.is_empty() || freed < missing {
             return false;
         }
-        let keep = self.library.releases().filter(|it| !going.contains(it)).collect();
+        let keep = self.library.releases().filter(|it| !going.contains(it)).collect_set();
         self.library.retain(&keep);
         true
     }
@@ -709,7 +710,7 @@ impl Agent {
     }
 
     fn progressed(&mut self, now: Instant, release: ReleaseId, thousandths: u16) {
-        let fetching: BTreeSet<_> = self.library.fetching().collect();
+        let fetching = self.library.fetching().collect_set();
         self.progress.retain(|id, _| fetching.contains(id));
         let before = self.progress.get(&release).filter(|(seen, _)| *seen == thousandths);
         let since = before.map_or(now, |(_, since)| *since);

@@ -10,6 +10,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{MeshId, ReleaseId, ServiceName};
 use baton_base::text;
 use baton_base::time::{Instant, earliest};
@@ -467,7 +468,7 @@ impl ReleaseManager {
     }
 
     fn retain_known(&mut self) {
-        let keep = self.releases().collect();
+        let keep = self.releases().collect_set();
         self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Retain { keep }));
     }
 

@@ -4,7 +4,6 @@ use core::fmt;
 use core::iter::Sum;
 use core::ops::{Add, AddAssign};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use baton_base::codec::Field;
@@ -16,7 +15,8 @@ const SLOW_FROM: u64 = 1_000;
 const STEPS_PER_DOUBLING: f64 = 16.0;
 
 /// Numbers of requests that have ended.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct RequestCount {
     /// Requests that were answered with a status below 500.
     pub served: u64,
@@ -27,12 +27,13 @@ pub struct RequestCount {
     pub refused: u64,
     /// Further facts about the requests.
     #[serde(default, with = "Field::<5>")]
-    #[schemars(with = "Details")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Details"))]
     pub details: Details,
 }
 
 /// Facts that a status below 500 does not tell.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Details {
     /// Requests whose clients have left before an answer. For HAProxy, requests that have waited for 3 s, whatever became of them.
     pub unanswered: u64,

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::fleet::group::Group;
 use crate::fleet::rollout::{Rollout, RolloutPhase};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId, Sequence, ServiceName};
 use baton_release::header::Header;
 
@@ -37,7 +38,7 @@ impl History {
             service,
             sequence: group.sequence,
             returnable: group.returnable().collect(),
-            failed: failed.collect(),
+            failed: failed.collect_set(),
         }
     }
 

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::agent::balancer::{AgentLink, Server, Weighting};
 use crate::fleet::canary::Weight;
 use crate::slot::{ServerName, Slot};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
 
@@ -148,7 +149,7 @@ pub fn weights<'a, K: Ord>(lanes: impl Iterator<Item = (K, &'a Lane)>) -> BTreeM
     if wishes.iter().any(|(.., lane)| !lane.fails_check()) {
         wishes.retain(|(.., lane)| !lane.fails_check());
     }
-    wishes.into_iter().map(|(key, weight, _)| (key, weight)).collect()
+    wishes.into_iter().map(|(key, weight, _)| (key, weight)).collect_map()
 }
 
 /// Returns the instances that may be asked for a file which another release lacks, each with its release. There are none unless
@@ -170,9 +171,9 @@ pub fn file_sources<'a, K: Ord>(
             _ => {}
         }
     }
-    let in_service = BTreeSet::from_iter(sources.values().copied());
+    let in_service = sources.values().copied().collect_set();
     sources.extend(lingering.into_iter().filter(|(_, release)| !in_service.contains(release)));
-    let releases = BTreeSet::from_iter(sources.values()).len();
+    let releases = sources.values().collect_set().len();
     if in_service.is_empty() || releases < 2 { BTreeMap::new() } else { sources }
 }
 
@@ -187,8 +188,8 @@ pub fn last_resort(
         |it: &&ServerName| servers.iter().filter(|other| other.name == it.name).count() == 1;
     let is_alone = servers.first().map(|it| &it.name) == servers.last().map(|it| &it.name);
     match servers & last_used {
-        known if known.is_empty() && is_alone => servers.first().cloned().into_iter().collect(),
-        known if known.is_empty() => servers.iter().filter(is_sole).cloned().collect(),
+        known if known.is_empty() && is_alone => servers.first().cloned().into_iter().collect_set(),
+        known if known.is_empty() => servers.iter().filter(is_sole).cloned().collect_set(),
         known => known,
     }
 }

@@ -1,6 +1,6 @@
 //! Alarms: trouble that the users of a service have, in a rollout or long after it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::errors::comparison::periods_of;
 use super::errors::history::{REPLACED_SETTINGS, RequestHistory, second};
@@ -13,6 +13,7 @@ use crate::fleet::Fleet;
 use crate::fleet::group::Group;
 use crate::fleet::health::{AlarmKind, BLAMED_FOR, CRASH_COUNTS_FOR, CRASHES_MAX, HealthRecord};
 use crate::fleet::rollout::Rollout;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
@@ -67,7 +68,7 @@ impl Checkup<'_> {
             Some((kind, finding + &routes.most_failing(second(self.now), None)))
         });
         let users = users.or_else(|| self.broken_route());
-        let alarms: BTreeMap<_, _> = users.into_iter().chain(self.crash_loop(&running)).collect();
+        let alarms = users.into_iter().chain(self.crash_loop(&running)).collect_map();
         let is_news = !crashes.is_empty() || !alarms.keys().eq(health.alarms.keys());
         is_news.then(|| HealthRecord { group: self.name.clone(), alarms, crashes })
     }
@@ -84,7 +85,7 @@ impl Checkup<'_> {
     }
 
     fn crash_loop(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<(AlarmKind, String)> {
-        let releases: BTreeSet<_> = running.values().copied().collect();
+        let releases = running.values().copied().collect_set();
         let found = releases.into_iter().find_map(|release| {
             // A person who restarts the service has usually removed the cause.
             let started = self.group.rollouts.iter().rfind(|it| it.release == release);

@@ -13,6 +13,7 @@ use crate::fleet::Fleet;
 use crate::fleet::group::Group;
 use crate::fleet::roster::Member;
 use crate::monitor::observer::Silence;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, NodeId, ReleaseId, Round, Term};
 use baton_base::limits::{EVIDENCE_AGE_MAX, REASON_BYTES_MAX};
 use baton_base::mutant::{self, Mutant};
@@ -110,7 +111,7 @@ impl Evidence {
                         .filter(|_| !matches!(reading.status, BalancerStatus::Seen(_)));
                     (name.clone(), *kept.unwrap_or(asked_at))
                 });
-                self.read_at.insert(node, times.collect());
+                self.read_at.insert(node, times.collect_map());
             }
             self.reports.insert(node, (*asked_at, report));
             news
@@ -270,7 +271,7 @@ impl Evidence {
             }
         };
         let reports = self.fresh_of(now, fleet, group.counted());
-        reports.filter(|(node, report)| !proven(*node, *report)).map(|(node, _)| node).collect()
+        reports.filter(|(node, report)| !proven(*node, *report)).map(|(node, _)| node).collect_set()
     }
 
     /// Describes why `node` is not available in `group`.

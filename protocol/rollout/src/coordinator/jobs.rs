@@ -11,6 +11,7 @@ use crate::coordinator::evidence::Evidence;
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
 use crate::fleet::job::{Job, JobCommand, LATE_MAX, Missed, OpenRun, RunDecision, RunId};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::limits::JOB_STOP_WITHIN;
 use baton_base::mutant::{self, Mutant};
@@ -63,7 +64,7 @@ impl Scheduler {
             self.seen.get(id).filter(|(seen, _)| *seen == run).map_or(now, |(_, since)| *since)
         };
         self.seen =
-            fleet.open_runs().map(|(id, run)| (id.clone(), (run, since(&id, run)))).collect();
+            fleet.open_runs().map(|(id, run)| (id.clone(), (run, since(&id, run)))).collect_map();
         let hindered = core::mem::take(&mut self.hindered);
         let mut commands = Vec::new();
         for (name, group) in fleet.groups() {

@@ -14,6 +14,7 @@ use crate::fleet::group::Group;
 use crate::fleet::maintenance::Maintenance;
 use crate::fleet::maintenance::WorkState;
 use crate::fleet::permit::Permit;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 
@@ -119,7 +120,7 @@ pub fn judge(
 /// Returns the voters that do not answer the leader.
 pub(super) fn silent_voters(now: Instant, fleet: &Fleet, evidence: &Evidence) -> BTreeSet<NodeId> {
     let voters = fleet.voters().voters.values().copied();
-    voters.filter(|node| evidence.fresh(now, fleet, *node).is_none()).collect()
+    voters.filter(|node| evidence.fresh(now, fleet, *node).is_none()).collect_set()
 }
 
 /// Describes the servers that use up a cap. Of several whose maintenance goes well, only the number matters.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::agent::report::{Condition, Failing, ServiceReport};
 use crate::fleet::group::Group;
 use crate::fleet::health::AlarmKind;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
@@ -48,11 +49,11 @@ impl Outage {
         let failing = || services.iter().filter(|(_, it)| it.failing.is_some());
         self.failing = failing()
             .map(|(node, _)| (*node, self.failing.get(node).copied().unwrap_or(now)))
-            .collect();
+            .collect_map();
         self.running = failing()
             .filter(|(_, it)| it.failing == Some(Failing::Partly))
             .map(|(node, _)| *node)
-            .collect();
+            .collect_set();
         self.is_shared = if self.is_shared {
             // Otherwise the first server that recovers would get all users.
             let ready = services.iter().filter(|(_, it)| passes(it)).count();

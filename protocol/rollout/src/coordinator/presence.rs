@@ -10,6 +10,7 @@ use crate::fleet::Fleet;
 use crate::fleet::absence::{ABSENT_AFTER_MIN, Presence};
 use crate::fleet::convergence::CatchUp;
 use crate::fleet::group::Group;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
@@ -40,7 +41,7 @@ impl Evidence {
             .map(|it| it.node)
             .filter(|it| group.members.contains_key(it))
             .filter(is_unused)
-            .collect()
+            .collect_set()
     }
 
     /// Returns the next server that leaves the count of a group, or returns to it.
@@ -97,8 +98,7 @@ impl Evidence {
                 service.release.is_some_and(|release| release != stable || lacks_settings);
             Some(is_other && !follows && can_move && is_free && report.staged.contains(&stable))
         };
-        let servers =
-            BTreeSet::from_iter(group.counted().filter(|it| needs_permit(it) == Some(true)));
+        let servers = group.counted().filter(|it| needs_permit(it) == Some(true)).collect_set();
         (!servers.is_empty()).then(|| CatchUp {
             group: name.clone(),
             expected: group.generation,

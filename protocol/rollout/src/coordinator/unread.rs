@@ -9,6 +9,7 @@ use super::evidence::Evidence;
 use crate::agent::balancer::{BalancerStatus, Traffic, TrafficUpdate};
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
@@ -25,7 +26,10 @@ impl Evidence {
         fleet: &Fleet,
         (name, group): (&GroupName, &Group),
     ) -> BTreeSet<NodeId> {
-        group.shared_watchers().filter(|it| self.reading(now, fleet, name, *it).is_none()).collect()
+        group
+            .shared_watchers()
+            .filter(|it| self.reading(now, fleet, name, *it).is_none())
+            .collect_set()
     }
 
     /// Whether a balancer may have a former port, and its reading is probably on its way, as after an election.

@@ -1,6 +1,5 @@
 //! Evidence about what the users get: requests that the balancers count, and probes that fail.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::errors::history::{CounterId, RequestHistory, second};
@@ -19,7 +18,8 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
 /// Reason why baton must not say that all is well with a group (rule All is well of `docs/safety.md`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Trouble {
     /// Requests or probes fail, or the service crashes.

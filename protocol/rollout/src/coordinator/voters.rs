@@ -1,11 +1,12 @@
 //! Choice of the voters: adds voters as members join, and replaces those that stay away.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::coordinator::evidence::Evidence;
 use crate::fleet::Fleet;
 use baton_base::backoff::Backoff;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{LogIndex, NodeId, VoterId, ZoneName};
 use baton_base::time::Instant;
 use baton_mesh::consensus::ReplicationProgress;
@@ -218,7 +219,7 @@ impl VoterManager {
         for node in voters.voters.values().chain(voters.learners.values()) {
             *in_zone.entry(zone(node)).or_default() += 1;
         }
-        let taken: BTreeSet<_> = voters.voters.values().chain(voters.learners.values()).collect();
+        let taken = voters.voters.values().chain(voters.learners.values()).collect_set();
         let in_maintenance =
             |node: &NodeId| fleet.permit_of(*node).is_some_and(|it| it.maintenance().is_some());
         let free = self.alive(now, fleet, evidence);

@@ -20,6 +20,7 @@ use crate::fleet::roster::Member;
 use crate::fleet::settings::Settings;
 use crate::slot::Slot;
 use baton_base::codec::{self, DecodeError};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{
     Generation, GroupName, Incarnation, KeyId, LogIndex, MeshId, MeshName, NodeId, NodeName,
     PermitId, ReleaseId, RolloutId, Sequence, ServiceName, VoterId, ZoneName,
@@ -72,7 +73,7 @@ impl State {
     /// Returns the state with which the founder begins the new log. It signs the releases anew.
     pub fn for_founder(self, signer: &Signer) -> Fleet {
         let mut fleet = Fleet::from(self.convert());
-        let all = fleet.releases().keys().copied().collect();
+        let all = fleet.releases().keys().copied().collect_set();
         fleet.sign_anew(signer, &all);
         fleet
     }
@@ -88,9 +89,9 @@ impl State {
                 let (signed, header, publisher) = (signed.into(), header.into(), KeyId([0; 32]));
                 (id, Release { signed, header, publisher, registered_at, is_inherited: false })
             };
-        let releases: BTreeMap<_, _> = self.releases.into_iter().map(release).collect();
+        let releases = self.releases.into_iter().map(release).collect_map();
         let members = |all: BTreeMap<_, FirstMember>| {
-            all.into_iter().map(|(id, it)| (id, it.into())).collect()
+            all.into_iter().map(|(id, it)| (id, it.into())).collect_map()
         };
         Inheritance {
             applied: self.applied,
@@ -100,9 +101,9 @@ impl State {
                 .groups
                 .into_iter()
                 .map(|(name, it)| (name, it.convert(&releases)))
-                .collect(),
+                .collect_map(),
             releases,
-            permits: self.permits.into_iter().map(|(id, it)| (id, it.into())).collect(),
+            permits: self.permits.into_iter().map(|(id, it)| (id, it.into())).collect_map(),
             audit: Audit::continuing(self.audit.0, self.audit.1.into_iter().map(Into::into)),
         }
     }
@@ -177,7 +178,8 @@ impl FirstGroup {
             on_failure,
             ..Policy::default()
         };
-        let members = Arc::new(members.into_iter().map(|(node, it)| (node, it.into())).collect());
+        let members =
+            Arc::new(members.into_iter().map(|(node, it)| (node, it.into())).collect_map());
         let rollouts: Vec<Rollout> = rollouts.into_iter().map(Into::into).collect();
         // They were in the order of their ids.
         completed.sort_by_key(|id| {

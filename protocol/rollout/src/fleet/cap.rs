@@ -15,6 +15,7 @@ use crate::fleet::group::{Group, Standing};
 use crate::fleet::permit::{Permit, PermitKind};
 use crate::fleet::policy::{Cap, CapError};
 use crate::fleet::way_back::WayBack;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
@@ -171,7 +172,7 @@ impl Fleet {
         let maintenance_counts = !mutant::active(Mutant::MaintenanceUncounted);
         let counts = |it: &&Permit| it.maintenance().is_none() || maintenance_counts;
         let permits = self.permits_in(name).filter(here).filter(counts);
-        permits.map(|permit| permit.node).collect()
+        permits.map(|permit| permit.node).collect_set()
     }
 
     /// Returns k of the voters: the number that may be away for maintenance at once. The others can still agree. One or
@@ -190,7 +191,7 @@ impl Fleet {
     /// Returns D of the voters: those with an open permit for maintenance.
     pub fn voters_in_maintenance(&self) -> BTreeSet<NodeId> {
         let permits = self.permits.values().filter(|permit| permit.maintenance().is_some());
-        permits.map(|permit| permit.node).filter(|node| self.is_electing(*node)).collect()
+        permits.map(|permit| permit.node).filter(|node| self.is_electing(*node)).collect_set()
     }
 
     /// Returns whether `node` may go while the voters in `away` are away. A server that does not vote always may.
@@ -204,7 +205,7 @@ impl Fleet {
     /// themselves, so only one of them may be away for maintenance at once.
     pub fn other_watchers(&self, node: NodeId) -> BTreeSet<NodeId> {
         let watched = self.groups.values().filter(|group| group.watchers.contains(&node));
-        watched.flat_map(Group::shared_watchers).filter(|it| *it != node).collect()
+        watched.flat_map(Group::shared_watchers).filter(|it| *it != node).collect_set()
     }
 
     /// Checks whether another reader of the same balancers is in maintenance.

@@ -4,7 +4,6 @@ use core::fmt;
 use core::str::FromStr;
 
 use jiff::civil::{Date, DateTime, Time};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::group::Group;
@@ -19,7 +18,8 @@ const DATE_FORMAT: &str = "%Y-%m-%d %H:%M";
 const TIME_FORMAT: &str = "%H:%M";
 
 /// Span of local time, from its start to just before its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub enum FreezeWindow {
     /// Every day: `18:00..08:00`.

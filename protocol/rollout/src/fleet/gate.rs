@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::gates::GatedStages;
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, NodeId, RolloutId};
 
 /// Stage of a rollout whose gates are measured.
@@ -61,7 +62,7 @@ impl Fleet {
         let gated = self.groups.iter().filter_map(|(name, group)| {
             Some((name.clone(), (self.gated_stage(group)?, group.open_gates().to_vec())))
         });
-        gated.collect()
+        gated.collect_map()
     }
 
     /// Returns the members of a group that run the release of its rollout, and the others.

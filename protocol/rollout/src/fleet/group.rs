@@ -4,7 +4,6 @@ use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
@@ -22,6 +21,7 @@ use crate::fleet::settings::Settings;
 use crate::fleet::zones::Zones;
 use crate::slot::{SideBySide, Slot};
 use baton_base::codec::Field;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{Generation, GroupName, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
 use baton_base::level::Level;
 use baton_base::limits::{GROUPS_MAX, REASON_BYTES_MAX, WATCHERS_MAX};
@@ -135,7 +135,8 @@ impl Ports {
 }
 
 /// Role of a member in the group's count.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Standing {
     /// Member that has never proved ready. Neither counted nor reported as unavailable, and needs no permit.
@@ -525,7 +526,7 @@ fn check_policy(policy: &Policy) -> Result<(), Refusal> {
     if stages.first() == Some(&0) {
         return Err(Refusal::Policy("a stage of 0% would update nobody".to_owned()));
     }
-    let gates: BTreeSet<_> = policy.gates.iter().collect();
+    let gates = policy.gates.iter().collect_set();
     if gates.len() != policy.gates.len() || gates.len() > GATES_MAX {
         let text = format!("gates are up to {GATES_MAX} different names");
         return Err(Refusal::Policy(text));

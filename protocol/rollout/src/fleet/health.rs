@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::report::CrashReport;
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, LogIndex, NodeId, ReleaseId};
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text;
@@ -37,9 +37,8 @@ pub struct Health {
 }
 
 /// Kind of trouble that the users of a service have.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum AlarmKind {
     /// Most servers fail their probe, and stay in the balancer.
@@ -129,7 +128,7 @@ impl Group {
             .filter(|it| now.0.abs_diff(it.at.0) < CRASH_COUNTS_FOR);
         let last = recent.clone().last()?;
         let count = recent.clone().map(|it| it.report.count).fold(0, u32::saturating_add);
-        let servers: BTreeSet<_> = recent.map(|it| it.node).collect();
+        let servers = recent.map(|it| it.node).collect_set();
         let is_everywhere = servers.len() >= self.counted().count().max(2);
         (count >= LOOP_CRASHES || is_everywhere).then_some(CrashLoop { count, servers, last })
     }

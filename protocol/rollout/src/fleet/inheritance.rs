@@ -13,6 +13,7 @@ use crate::fleet::permit::Permit;
 use crate::fleet::release::Release;
 use crate::fleet::rollout::RolloutPhase;
 use crate::fleet::roster::Member;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId, PermitId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
@@ -39,7 +40,7 @@ impl From<Inheritance> for Fleet {
             members.values().chain(removed.values()).filter_map(|it| it.certificate.grant().ok());
         let tokens = grants
             .map(|grant| (grant.token, KnownToken { grant, admitted: 0, is_withdrawn: true }));
-        let tokens = tokens.filter(|_| !members.is_empty()).collect();
+        let tokens = tokens.filter(|_| !members.is_empty()).collect_map();
         let (level, members) = (Level::THIRD, Arc::new(members));
         Self {
             level,
@@ -81,8 +82,8 @@ impl Fleet {
                 .iter()
                 .chain(self.members.iter())
                 .map(|(id, it)| (*id, it.clone()))
-                .collect(),
-            groups: self.groups.iter().map(group).collect(),
+                .collect_map(),
+            groups: self.groups.iter().map(group).collect_map(),
             releases: self.releases.clone(),
             permits: BTreeMap::new(),
             audit: self.audit.clone(),

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
@@ -17,6 +16,7 @@ use crate::fleet::permit::{Permit, PermitKind, PermitPhase, Purpose};
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::released_text::{self, UPGRADE};
 use baton_base::codec::{self, Field};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{BootId, GroupName, LogIndex, MaintenanceId, NodeId, PermitId};
 use baton_base::level::Level;
 use baton_base::limits::REASON_BYTES_MAX;
@@ -24,7 +24,8 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 
 /// Kind of the work on a server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum MaintenanceKind {
     /// Work for which the server leaves its balancers.
@@ -74,7 +75,8 @@ pub struct Maintenance {
 }
 
 /// State of the work on a server, as people and their commands report it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub enum WorkState {
     /// Work that has not begun, or goes on.
     Open,
@@ -224,7 +226,7 @@ impl Fleet {
         self.admit_among_watchers(node)?;
         self.waiting.remove(&node);
         let ill_in = grant.unavailable.iter().filter(|(_, out)| out.contains(&node));
-        wanted.ill_in = ill_in.map(|(name, _)| name.clone()).collect();
+        wanted.ill_in = ill_in.map(|(name, _)| name.clone()).collect_set();
         let id = PermitId { granted_at: index, ordinal: 0 };
         let purpose = Purpose::Maintenance(wanted);
         let (also_in, phase) = (BTreeSet::new(), PermitPhase::Granted);

@@ -80,6 +80,7 @@ use serde::{Deserialize, Serialize};
 
 use baton_base::assertion;
 use baton_base::codec::{self, Field};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, LogIndex, MeshId, MeshName, NodeId, PermitId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::limits::{COMMAND_BYTES_MAX, REASON_BYTES_MAX};
@@ -366,7 +367,7 @@ impl Fleet {
         let place = |permit: &Permit| {
             (permit.node, permit.group().filter(|_| self.level >= Level::FOURTH).cloned())
         };
-        let places: BTreeSet<_> = self.permits.values().map(place).collect();
+        let places = self.permits.values().map(place).collect_set();
         let is_beside_maintenance = |(node, group): &(NodeId, Option<_>)| {
             group.is_some() && places.contains(&(*node, None))
         };

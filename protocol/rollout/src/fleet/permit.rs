@@ -3,7 +3,6 @@
 use core::fmt;
 use std::collections::BTreeSet;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::maintenance::Maintenance;
@@ -54,7 +53,8 @@ pub struct RolloutStep {
 }
 
 /// Reason for which a permit was granted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum PermitKind {
     /// Update or restart of an available holder, within the cap.

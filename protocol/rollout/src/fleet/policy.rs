@@ -4,7 +4,6 @@ use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::absence::AbsentAfter;
@@ -59,7 +58,8 @@ pub struct Policy {
 }
 
 /// Way in which a new release reaches the users.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Strategy {
     /// Each updated server gets as many users as every other server.
@@ -72,7 +72,8 @@ pub enum Strategy {
 }
 
 /// Reaction to a node that does not get ready on a new release.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum OnFailure {
     /// Return the group to its previous release.
@@ -105,12 +106,13 @@ impl Default for Policy {
 }
 
 /// Changes to a policy, as a person orders them. `None` leaves a setting as it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct PolicyChange {
     /// See [`Policy`].
     #[serde(with = "readable::text")]
-    #[schemars(with = "Option<String>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
     pub max_unavailable: Option<Cap>,
     /// See [`Cap`]. A new `max_unavailable` alone does not reset this flag.
     pub allow_half: Option<bool>,
@@ -118,7 +120,7 @@ pub struct PolicyChange {
     pub allow_downtime: Option<bool>,
     /// See [`Policy`].
     #[serde(with = "readable::milliseconds", rename = "min_healthy_ms")]
-    #[schemars(with = "Option<u64>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
     pub min_healthy: Option<Duration>,
     /// See [`Policy`].
     pub allow_unproven: Option<bool>,
@@ -128,11 +130,11 @@ pub struct PolicyChange {
     pub stages: Option<Vec<u8>>,
     /// See [`Policy`].
     #[serde(with = "readable::milliseconds", rename = "soak_ms")]
-    #[schemars(with = "Option<u64>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
     pub soak: Option<Duration>,
     /// See [`Policy`].
     #[serde(with = "readable::milliseconds", rename = "keep_ms")]
-    #[schemars(with = "Option<u64>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
     pub keep: Option<Duration>,
     /// See [`Policy`].
     pub gates: Option<Vec<GateName>>,
@@ -144,27 +146,27 @@ pub struct PolicyChange {
     pub time_zone: Option<TimeZone>,
     /// Whether the group runs the scheduled jobs of its releases.
     #[serde(with = "Field::<4>")]
-    #[schemars(with = "Option<bool>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<bool>"))]
     pub jobs: Option<bool>,
     /// Service whose releases the group takes from now on.
     #[serde(with = "Field::<4>")]
-    #[schemars(with = "Option<ServiceName>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<ServiceName>"))]
     pub service: Option<ServiceName>,
     /// Whether failed requests stop a rollout and raise an alarm.
     #[serde(with = "Field::<4>")]
-    #[schemars(with = "Option<bool>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<bool>"))]
     pub error_guard: Option<bool>,
     /// Milliseconds for which a rollout is watched after its last server.
     #[serde(with = "Field::<4>")]
-    #[schemars(with = "Option<u64>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
     pub watch_ms: Option<u64>,
     /// Milliseconds of silence after which a server that gets no users leaves the count; 0 for never.
     #[serde(with = "Field::<4>")]
-    #[schemars(with = "Option<u64>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
     pub absent_after_ms: Option<u64>,
     /// Regard for the zones of the servers.
     #[serde(with = "Field::<5>")]
-    #[schemars(with = "Option<Zones>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<Zones>"))]
     pub zones: Option<Zones>,
 }
 

@@ -1,12 +1,10 @@
 //! Trusted proxies: the balancers whose `X-Forwarded` headers a service may believe, and the restart that tells it of a new one.
 
-use std::collections::BTreeSet;
-
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_mesh::membership::Address;
 
@@ -14,7 +12,8 @@ use baton_mesh::membership::Address;
 pub const VARIABLE: &str = "FORWARDED_ALLOW_IPS";
 
 /// Verdict on the restart of a group whose service does not trust each balancer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ProxyRestart {
     /// The restart changes nothing else, so the command that has named the balancer orders it.
@@ -69,9 +68,8 @@ impl Fleet {
     pub fn trusted_proxies(&self, name: &GroupName, node: NodeId) -> Vec<Vec<String>> {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
         let named = group.settings.definition.iter().flat_map(|definition| &definition.balancers);
-        let balancers = BTreeSet::from_iter(
-            named.chain(&group.balancers.off).copied().chain(group.watchers_of(node)),
-        );
+        let balancers =
+            named.chain(&group.balancers.off).copied().chain(group.watchers_of(node)).collect_set();
         let host = |address: &Address| {
             Some(address.as_str().rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned())
         };

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::limits::GROUPS_MAX;
@@ -75,11 +76,14 @@ impl Fleet {
     /// Forgets the releases of a removed group, unless another group has had them or could get them next.
     fn abandon_releases(&mut self, removed: &Group) {
         let had = |group: &Group| {
-            BTreeSet::from_iter(
-                group.rollouts.iter().map(|rollout| rollout.release).chain(group.completed.clone()),
-            )
+            group
+                .rollouts
+                .iter()
+                .map(|rollout| rollout.release)
+                .chain(group.completed.clone())
+                .collect_set()
         };
-        let of_others = BTreeSet::from_iter(self.groups.values().flat_map(had));
+        let of_others = self.groups.values().flat_map(had).collect_set();
         for id in &had(removed) - &of_others {
             let Some(header) = self.releases.get(&id).map(|release| &release.header) else {
                 continue;
@@ -123,7 +127,7 @@ impl Fleet {
     pub fn uncleared_groups(&self) -> impl Iterator<Item = (&GroupName, BTreeSet<NodeId>)> {
         self.removed_groups.iter().filter_map(|(name, left)| {
             let left = left.iter().copied().filter(|node| self.members.contains_key(node));
-            Some((name, left.collect::<BTreeSet<_>>())).filter(|(_, left)| !left.is_empty())
+            Some((name, left.collect_set())).filter(|(_, left)| !left.is_empty())
         })
     }
 }

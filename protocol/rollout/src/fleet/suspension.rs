@@ -1,6 +1,5 @@
 //! Suspensions of a whole group, which last until a person ends them: maintenance, and a freeze.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
@@ -10,9 +9,8 @@ use baton_base::id::{GroupName, LogIndex};
 use baton_base::time::UnixTime;
 
 /// Kind of a suspension.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum SuspensionKind {
     /// Users get a page with 503, and neither workers nor jobs run.

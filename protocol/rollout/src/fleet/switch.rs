@@ -6,7 +6,6 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
@@ -21,7 +20,8 @@ use baton_base::level::Level;
 use baton_base::time::UnixTime;
 
 /// Step of a blue-green rollout. A rollback repeats the last two, with the colors exchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum SwitchStep {
     /// Green starts and is tested, while blue serves everybody.

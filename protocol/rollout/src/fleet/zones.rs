@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::Fleet;
 use crate::fleet::group::Group;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ZoneName};
 use baton_base::mutant::{self, Mutant};
 
 /// Regard that the permits of a group have for zones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Zones {
     /// Only the cap counts. Groups from before the fifth level have this.
@@ -83,7 +84,7 @@ impl Fleet {
         };
         let next = behind.intersection(holders).next().or_else(|| behind.iter().find(is_begun));
         let zone = self.zone_of(next.copied().unwrap_or(first));
-        behind.iter().copied().filter(|it| self.zone_of(*it) == zone).collect()
+        behind.iter().copied().filter(|it| self.zone_of(*it) == zone).collect_set()
     }
 }
 

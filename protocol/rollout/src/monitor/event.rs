@@ -2,13 +2,13 @@
 
 use core::fmt;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use baton_base::time::UnixTime;
 
 /// Change of the mesh.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Event {
     /// Kind of the event.
     pub kind: EventKind,
@@ -40,9 +40,8 @@ impl Event {
 }
 
 /// Kind of an event.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum EventKind {
     /// A rollout has begun.

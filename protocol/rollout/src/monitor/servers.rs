@@ -9,6 +9,7 @@ use super::event::{Event, EventKind};
 use super::observer::{Presence, Silence};
 use crate::fleet::Fleet;
 use crate::fleet::maintenance::WorkState;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{MaintenanceId, NodeId};
 use baton_base::time::UnixTime;
 
@@ -49,7 +50,7 @@ impl SeenServers {
             return Vec::new();
         }
         let before =
-            core::mem::replace(&mut self.members, fleet.members().keys().copied().collect());
+            core::mem::replace(&mut self.members, fleet.members().keys().copied().collect_set());
         self.lost.retain(|node, _| fleet.members().contains_key(node));
         let removed = before.difference(&self.members).map(|node| {
             event((fleet, *node), (EventKind::ServerRemoved, 0), now, "was removed from the mesh")
@@ -99,7 +100,7 @@ impl SeenServers {
     ) -> Vec<Event> {
         let mut events = Vec::new();
         // A new leader counts every silence from its election. So a lost server stays lost, however short its silence seems.
-        let still: BTreeSet<_> = silent.iter().map(|it| it.node).collect();
+        let still = silent.iter().map(|it| it.node).collect_set();
         self.lost.retain(|node, occasion| {
             let back = (EventKind::ServerBack, *occasion);
             if !still.contains(node) {

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::{SPAN_MAX, SpecError, directory, some_span, values};
 use crate::runtime;
+use baton_base::collect::CollectTree as _;
 use baton_base::path::SafePath;
 
 /// Time that a build may take by default.
@@ -215,8 +216,10 @@ fn image(
         None => (text.trim().to_owned(), None),
     };
     let args: BTreeMap<_, _> = match args {
-        Some(RawArgs::List(all)) => all.into_iter().map(pair).collect(),
-        Some(RawArgs::Table(all)) => all.into_iter().map(|(name, it)| (name, Some(it))).collect(),
+        Some(RawArgs::List(all)) => all.into_iter().map(pair).collect_map(),
+        Some(RawArgs::Table(all)) => {
+            all.into_iter().map(|(name, it)| (name, Some(it))).collect_map()
+        }
         None => BTreeMap::new(),
     };
     let has_zero = |value: &Option<String>| value.as_ref().is_some_and(|it| it.contains('\0'));

@@ -26,6 +26,7 @@ use super::site::SiteRules;
 use super::task::{TaskSpec, TaskTime, TaskTitle};
 use super::{duration, keys, template};
 use crate::intended::Intended;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{IdError, ServiceName, WorkerName};
 use baton_base::limits::SERVICE_FILE_BYTES_MAX;
 use baton_base::path::SafePath;
@@ -371,7 +372,7 @@ fn workers_of(raw: Vec<RawWorker>, main: &Run) -> Result<BTreeMap<WorkerName, Ru
     let mut workers = BTreeMap::new();
     for RawWorker { name, run, .. } in raw {
         let mut run = run_of(run)?;
-        run.env = main.env.clone().into_iter().chain(run.env).collect();
+        run.env = main.env.clone().into_iter().chain(run.env).collect_map();
         if run.command.first().is_none_or(String::is_empty)
             || workers.insert(name.clone(), run).is_some()
         {

@@ -9,6 +9,7 @@ use toml::de::DeTable;
 use super::SpecError;
 
 use crate::intended::{INTENDED_MAX, Intended};
+use baton_base::collect::CollectTree as _;
 
 /// Value of a variable. A fraction is none, because `1.10` is not the text `1.1`.
 #[derive(Deserialize)]
@@ -47,7 +48,7 @@ pub(super) fn variables<'de, D: Deserializer<'de>>(
     Ok(BTreeMap::<String, Value>::deserialize(input)?
         .into_iter()
         .map(|(name, value)| (name, text(value)))
-        .collect())
+        .collect_map())
 }
 
 /// Reads a command, and refuses anything else with an example.

@@ -14,7 +14,6 @@ use baton_base::time::Instant;
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_host::store::{ReleaseFile, Store};
 use baton_mesh::consensus::{CommittedEntry, Input, LogEntry, Output, Voter, VoterConfig};
-use baton_mesh::trust;
 use baton_mesh::trust::credential::{Permission, Signer};
 use baton_mesh::trust::token::{JoinToken, TokenError};
 use baton_node::disk::{STATE_FILE, read_copy as read_state};

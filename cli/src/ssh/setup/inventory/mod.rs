@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
 
 use baton_api::exit::Failed;
+use baton_base::collect::CollectTree as _;
 use baton_mesh::trust::certificate::MemberRole;
 use globset::Glob;
 use serde::Deserialize;
@@ -107,15 +108,14 @@ impl Inventory {
                 .groups
                 .iter()
                 .filter(|(_, it)| it.children.iter().any(|it| level.contains(it.as_str())));
-            Some(BTreeSet::from_iter(above.map(|(name, _)| name.as_str())))
-                .filter(|it| !it.is_empty())
+            Some(above.map(|(name, _)| name.as_str()).collect_set()).filter(|it| !it.is_empty())
         };
         std::iter::successors(Some([group].into()), parents).take(self.groups.len()).count()
     }
 
     fn all(&self) -> BTreeSet<&str> {
         let grouped = self.groups.values().flat_map(|group| &group.hosts);
-        grouped.chain(self.meta.hostvars.keys()).map(String::as_str).collect()
+        grouped.chain(self.meta.hostvars.keys()).map(String::as_str).collect_set()
     }
 
     fn choose(&self, limit: &[String]) -> Result<BTreeSet<&str>, Failed> {
@@ -150,7 +150,7 @@ impl Inventory {
             return self.members(pattern);
         }
         let glob = Glob::new(pattern).map_err(Failed::refused)?.compile_matcher();
-        let mut hosts = BTreeSet::from_iter(self.all().into_iter().filter(|it| glob.is_match(it)));
+        let mut hosts = self.all().into_iter().filter(|it| glob.is_match(it)).collect_set();
         for group in self.groups.keys().filter(|it| glob.is_match(it)) {
             hosts.append(&mut self.members(group)?);
         }

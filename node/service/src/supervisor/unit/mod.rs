@@ -14,10 +14,10 @@ mod task;
 mod together;
 pub(crate) mod workers;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use baton_base::collect::CollectTree as _;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
 use baton_rollout::agent::service::WorkerState;
@@ -395,7 +395,7 @@ impl Supervisor for UnitSupervisor {
         let settings = &self.unit.environment;
         let variables =
             files.into_iter().filter(|path| self.is_source(path)).chain(settings.file.clone());
-        let variables: BTreeSet<_> = variables.collect();
+        let variables = variables.collect_set();
         Some(SettingsFiles {
             variables: variables.into_iter().collect(),
             credentials: settings.credentials.clone(),

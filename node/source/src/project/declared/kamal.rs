@@ -2,6 +2,7 @@
 
 use super::{Build, Declared, entries, items, joined, parse, take, text, variables, words};
 use crate::project::files::Project;
+use baton_base::collect::CollectTree as _;
 
 const FILE: &str = "config/deploy.yml";
 
@@ -45,7 +46,7 @@ pub(super) fn read(project: &Project) -> Option<Declared> {
     declared.env = ["/env/clear", "/env/secret", "/env"]
         .into_iter()
         .flat_map(|it| variables(key(it)))
-        .collect();
+        .collect_map();
     declared.env.retain(|name, _| !matches!(name.as_str(), "clear" | "secret" | "tags"));
     let volumes = items(key("/volumes"));
     volumes.iter().filter_map(text).for_each(|it| declared.add_mount(project, "", &it));

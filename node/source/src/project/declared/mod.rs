@@ -9,6 +9,7 @@ mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use baton_base::collect::CollectTree as _;
 use baton_base::text::shorten;
 use regex_lite::Regex;
 use serde_json::Value;
@@ -87,7 +88,7 @@ pub(super) struct Build {
 /// Returns what the files of a project declare. Of two that disagree, the first counts.
 pub(super) fn all(project: &Project) -> Vec<Declared> {
     let names = Declared {
-        env: example_names(project).into_iter().map(|it| (it, None)).collect(),
+        env: example_names(project).into_iter().map(|it| (it, None)).collect_map(),
         unused: project
             .find(OTHER_PLATFORMS)
             .iter()
@@ -164,8 +165,8 @@ fn variables(value: Value) -> BTreeMap<String, Option<String>> {
             .map_or((it.clone(), None), |(name, it)| (name.to_owned(), Some(it.to_owned())))
     };
     match value {
-        Value::Object(all) => all.into_iter().map(|(name, it)| (name, text(&it))).collect(),
-        other => items(other).iter().filter_map(text).map(pair).collect(),
+        Value::Object(all) => all.into_iter().map(|(name, it)| (name, text(&it))).collect_map(),
+        other => items(other).iter().filter_map(text).map(pair).collect_map(),
     }
 }
 

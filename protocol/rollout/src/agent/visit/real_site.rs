@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::Tour;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Term};
 use baton_base::time::Instant;
 
@@ -96,6 +97,6 @@ impl SiteVisits {
             }
             _ => None,
         });
-        fresh.collect()
+        fresh.collect_map()
     }
 }

@@ -10,6 +10,7 @@ use super::symptom::Symptom;
 use super::usual::{recovery, usual};
 use crate::agent::requests::RequestCount;
 use crate::coordinator::routes::judgment::{BrokenRoute, Case, Control, RouteComparison};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
 
@@ -165,7 +166,7 @@ impl Comparison<'_> {
             .filter(|((_, it), count)| *it == self.release && count.total() > 0);
         let mut tried: Vec<_> = tried.map(|((node, _), count)| (count, node)).collect();
         let nodes =
-            |tried: &[(RequestCount, NodeId)]| tried.iter().map(|(_, node)| *node).collect();
+            |tried: &[(RequestCount, NodeId)]| tried.iter().map(|(_, node)| *node).collect_set();
         let all = self.on(&nodes(&tried), &old);
         if all.certainty() == Certainty::Alike {
             return all;

@@ -13,6 +13,7 @@ use crate::coordinator::routes::history::RouteHistory;
 use crate::coordinator::routes::stalls::Stalls;
 use crate::fleet::group::Ports;
 use crate::slot::{SideBySide, Slot};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::time::Instant;
 use baton_spec::intended::Intended;
@@ -154,7 +155,7 @@ impl RequestHistory {
             let seconds = self.seconds(*instance, first);
             (*instance, seconds.map(|(second, it)| (second, symptom.as_failures(it))).collect())
         };
-        Self { instances: self.instances.keys().map(series).collect(), ..Self::default() }
+        Self { instances: self.instances.keys().map(series).collect_map(), ..Self::default() }
     }
 
     /// Returns the requests of `release` from the second `from` on, without the first `excused` seconds of each instance since `began`.
@@ -195,7 +196,7 @@ impl RequestHistory {
             core::mem::take(&mut self.instances).into_iter().filter(|((_, it), _)| *it != release);
         self.instances = kept
             .map(|((node, it), all)| ((node, if it == new { release } else { it }), all))
-            .collect();
+            .collect_map();
     }
 
     /// Forgets what is too old.
@@ -214,7 +215,10 @@ impl RequestHistory {
     pub fn only(&self, is_chosen: impl Fn(NodeId, ReleaseId) -> bool) -> Self {
         let chosen =
             self.instances.iter().filter(|((node, release), _)| is_chosen(*node, *release));
-        Self { instances: chosen.map(|(key, it)| (*key, it.clone())).collect(), ..Self::default() }
+        Self {
+            instances: chosen.map(|(key, it)| (*key, it.clone())).collect_map(),
+            ..Self::default()
+        }
     }
 
     /// Returns whether any balancer tells the paths of its requests.

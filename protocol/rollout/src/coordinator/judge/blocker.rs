@@ -7,6 +7,7 @@ use crate::agent::report::Condition;
 use crate::fleet::cap::Allowance;
 use crate::fleet::permit::Permit;
 use crate::fleet::policy::CapError;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::text;
@@ -144,8 +145,7 @@ impl<'a> RolloutEvaluation<'a> {
                 it.awaits_disk.contains(&target) && !it.troubles.contains_key(&target)
             })
         };
-        let busy =
-            BTreeSet::from_iter(behind.iter().copied().chain(self.newcomers()).filter(is_busy));
+        let busy = behind.iter().copied().chain(self.newcomers()).filter(is_busy).collect_set();
         let counts = !busy.is_empty()
             && self.lost_holder().is_none()
             && self.evidence.unavailable(self.now, self.fleet, self.name, self.group).is_empty();
@@ -220,7 +220,7 @@ impl<'a> RolloutEvaluation<'a> {
         let unavailable = self.evidence.unavailable(self.now, self.fleet, self.name, self.group);
         let newcomers = self.newcomers().filter(|node| self.evidence.last_report(*node).is_some());
         let doubles = self.group.counted().filter(|node| self.evidence.is_double(self.now, *node));
-        let ill: BTreeSet<_> = unavailable.into_iter().chain(newcomers).chain(doubles).collect();
+        let ill = unavailable.into_iter().chain(newcomers).chain(doubles).collect_set();
         let mut named: Vec<_> = ill.iter().map(|node| self.complaint(*node)).collect();
         // A holder that no longer counts still takes a place under the cap.
         let uncounted = self.places().filter(|permit| !self.group.counts(permit.node));

@@ -7,6 +7,7 @@ use crate::agent::balancer::Traffic;
 use crate::agent::report::Condition;
 use crate::fleet::command::{Decision, Verdict};
 use crate::fleet::switch::SwitchStep;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
@@ -57,13 +58,13 @@ impl<'a> RolloutEvaluation<'a> {
         let release = self.rollout.release;
         // The way back waits neither for gates nor for servers that are away. Instances that are still kept need no permit.
         let goes_back = self.group.completed.contains(&release);
-        let servers: BTreeSet<_> =
-            behind.iter().copied().filter(|node| !(goes_back && self.is_away(*node))).collect();
+        let servers =
+            behind.iter().copied().filter(|node| !(goes_back && self.is_away(*node))).collect_set();
         let lacks_green = |node: &NodeId| match self.service(*node).map(|it| it.spare_on(release)) {
             Some(Some(Condition::Available)) | None => !goes_back && !self.group.is_prepared(*node),
             Some(_) => !self.is_green_recovering(*node),
         };
-        let missing: BTreeSet<_> = servers.iter().copied().filter(lacks_green).collect();
+        let missing = servers.iter().copied().filter(lacks_green).collect_set();
         let is_possible = self.fleet.blue_green_obstacle(self.name, self.group).is_none();
         let is_proven = servers.iter().all(|node| self.green_obstacle(*node).is_none())
             || mutant::active(Mutant::SwitchUnproven);

@@ -7,6 +7,7 @@ use crate::fleet::Fleet;
 use crate::fleet::cap::Allowance;
 use crate::fleet::group::Group;
 use crate::fleet::permit::PermitKind;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ZoneName};
 use baton_base::time::Instant;
 
@@ -46,7 +47,7 @@ impl<'a> DisruptionBudget<'a> {
             *it == name || (fleet.counts_in(Some(name), it) && shares(group))
         });
         let out = touched.map(|(name, group)| (name, Out::of(now, fleet, evidence, name, group)));
-        Self { fleet, groups: out.collect() }
+        Self { fleet, groups: out.collect_map() }
     }
 
     /// Whether the caps of all groups that count `node` allow a permit of `kind` for it.
@@ -102,7 +103,7 @@ impl<'a> Out<'a> {
         let allowance = fleet.allowance(group, true).unwrap_or(Allowance::Cap(0));
         let unavailable = evidence.unavailable(now, fleet, name, group);
         let disrupted = fleet.disrupted(name, group);
-        let all = unavailable.union(&disrupted).copied().collect();
+        let all = unavailable.union(&disrupted).copied().collect_set();
         // A permit for another group may close with a proof that says nothing about this one. One for maintenance closes
         // with a proof for all groups.
         let proves = |node: &NodeId| {
@@ -110,7 +111,7 @@ impl<'a> Out<'a> {
                 .permit_in(name, *node)
                 .is_some_and(|it| it.is_for(name) || it.maintenance().is_some())
         };
-        let unavailable = unavailable.into_iter().filter(|node| !proves(node)).collect();
+        let unavailable = unavailable.into_iter().filter(|node| !proves(node)).collect_set();
         Self { group, allowance, unavailable, disrupted, all }
     }
 

@@ -46,6 +46,7 @@ use crate::fleet::permit::{Permit, PermitKind};
 use crate::fleet::policy::Strategy;
 use crate::fleet::rollout::{HoldReason, Rollout, RolloutPhase};
 use crate::fleet::settings::newcomers::Lack;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::limits::REASON_BYTES_MAX;
@@ -91,7 +92,7 @@ impl<'a> RolloutEvaluation<'a> {
 
     fn decide(self, progress: &mut RolloutProgress) -> Option<Decision> {
         progress.start(self.now, self.rollout);
-        progress.pace.follow(self.now, &self.permits().map(|permit| permit.id).collect());
+        progress.pace.follow(self.now, &self.permits().map(|permit| permit.id).collect_set());
         if !self.rollout.may_start() {
             return self.after_recovery().or_else(|| self.during_approval(progress));
         }
@@ -128,10 +129,9 @@ impl<'a> RolloutEvaluation<'a> {
             return Findings::default();
         }
         let ends = matches!(verdict, Some(Verdict::Done | Verdict::RolledBack));
-        let behind =
-            self.rollout.target().filter(|_| ends).map(|it| {
-                self.fleet.behind(self.group, it).chain(self.absent_without(it)).collect()
-            });
+        let behind = self.rollout.target().filter(|_| ends).map(|it| {
+            self.fleet.behind(self.group, it).chain(self.absent_without(it)).collect_set()
+        });
         Findings {
             // A comparison is no verdict yet.
             errors: progress.guard.record.filter(|_| !matches!(verdict, Some(Verdict::Compare(_)))),
@@ -372,7 +372,7 @@ impl<'a> RolloutEvaluation<'a> {
                 && self.service(**node).is_some_and(|it| it.settings.revision == settings)
                 && self.evidence.serves(self.now, self.fleet, self.name, **node, target)
         };
-        behind.iter().filter(serves).copied().collect()
+        behind.iter().filter(serves).copied().collect_set()
     }
 
     /// Grants permits to as many of `behind` as the caps and `wanted` allow. Those that serve nobody or are unavailable
@@ -397,7 +397,7 @@ impl<'a> RolloutEvaluation<'a> {
             }
             if kind == PermitKind::Restart {
                 let unavailable = budget.unavailable_beside(node);
-                let owned = unavailable.map(|(name, nodes)| (name.clone(), nodes.collect()));
+                let owned = unavailable.map(|(name, nodes)| (name.clone(), nodes.collect_set()));
                 decision.unavailable.extend(owned);
             }
             budget.take(node);
@@ -415,7 +415,7 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Returns the nodes that hold a permit that counts in this group.
     fn holders(self) -> BTreeSet<NodeId> {
-        self.fleet.permits_in(self.name).map(|permit| permit.node).collect()
+        self.fleet.permits_in(self.name).map(|permit| permit.node).collect_set()
     }
 
     /// Returns members of `behind` that could go now, the most urgent first. A server that a balancer could not follow is
@@ -514,7 +514,7 @@ impl<'a> RolloutEvaluation<'a> {
     /// is left out: its two copies answer in turns, which would look like progress forever.
     fn fetched(self, behind: &BTreeSet<NodeId>) -> u64 {
         let Some(target) = self.rollout.target() else { return 0 };
-        let awaited: BTreeSet<_> = behind.iter().copied().chain(self.newcomers()).collect();
+        let awaited = behind.iter().copied().chain(self.newcomers()).collect_set();
         let once = awaited.into_iter().filter(|node| !self.evidence.is_double(self.now, *node));
         let reports = self.evidence.fresh_of(self.now, self.fleet, once);
         let shares = reports.filter_map(|(_, report)| match report? {
@@ -574,7 +574,7 @@ pub fn evidence_allows(now: Instant, fleet: &Fleet, evidence: &Evidence, permit:
     // them would wait for each other forever.
     let later = |it: &&Permit| !it.has_begun() && it.id > permit.id;
     let holders = |permits: &mut dyn Iterator<Item = &Permit>| -> BTreeSet<_> {
-        permits.filter(later).map(|it| it.node).collect()
+        permits.filter(later).map(|it| it.node).collect_set()
     };
     if permit.maintenance().is_some() {
         let mut away = &fleet.voters_in_maintenance() - &holders(&mut fleet.permits().values());

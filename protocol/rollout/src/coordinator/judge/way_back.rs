@@ -9,6 +9,7 @@ use crate::agent::report::Condition;
 use crate::fleet::command::{Decision, Verdict};
 use crate::fleet::rollout::HoldReason;
 use crate::released_text::INCOMPLETE;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::text;
@@ -67,7 +68,7 @@ impl RolloutEvaluation<'_> {
     /// Returns the members that the rollout waits for.
     pub(super) fn awaited(self, target: ReleaseId) -> BTreeSet<NodeId> {
         let gone = self.gone();
-        self.fleet.behind(self.group, target).filter(|node| !gone.contains(node)).collect()
+        self.fleet.behind(self.group, target).filter(|node| !gone.contains(node)).collect_set()
     }
 
     /// Returns the members without which the way back may end: they are silent, and no balancer is seen to send to them.
@@ -87,7 +88,7 @@ impl RolloutEvaluation<'_> {
             .filter(|node| group.members.contains_key(node))
             .filter(is_unused)
             .filter(has_no_step)
-            .collect()
+            .collect_set()
     }
 
     /// Names the last serving server, if only its downtime would complete the way back.

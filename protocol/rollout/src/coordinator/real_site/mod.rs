@@ -4,7 +4,7 @@
 mod results;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::errors::history::{answering_release, second};
 use super::evidence::Evidence;
@@ -15,6 +15,7 @@ use crate::agent::report::{Condition, ServiceReport};
 use crate::agent::visit::VisitWord;
 use crate::agent::visit::real_site::{FILES_MAX, Side, SiteOrder, VISITED_WITHIN};
 use crate::fleet::Fleet;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, RolloutId, Round};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
@@ -218,11 +219,10 @@ impl SiteTrial {
         for (node, service) in services() {
             let unasked =
                 service.visit.missing_files.iter().filter(|path| !self.files.contains_key(*path));
-            let files = BTreeSet::from_iter(
-                unasked
-                    .take((4 * FILES_MAX).saturating_sub(self.files.len()).min(FILES_MAX))
-                    .cloned(),
-            );
+            let files = unasked
+                .take((4 * FILES_MAX).saturating_sub(self.files.len()).min(FILES_MAX))
+                .cloned()
+                .collect_set();
             if let Some(watcher) = group
                 .watchers_of(node)
                 .filter(|_| !files.is_empty())
@@ -243,9 +243,12 @@ impl SiteTrial {
         if core::mem::replace(&mut self.told_in, seen.evidence.round()) == seen.evidence.round() {
             return Vec::new();
         }
-        let served = BTreeSet::from_iter(
-            self.files.iter().filter(|(_, is_served)| **is_served).map(|(path, _)| path.clone()),
-        );
+        let served = self
+            .files
+            .iter()
+            .filter(|(_, is_served)| **is_served)
+            .map(|(path, _)| path.clone())
+            .collect_set();
         let holders = seen
             .fleet
             .permits_in(seen.name)

@@ -9,6 +9,7 @@ use crate::fleet::group::Group;
 use crate::fleet::policy::CapError;
 use crate::fleet::rollout::RolloutPhase;
 use crate::fleet::settings::definition::Definition;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{Generation, GroupName};
 
 /// Way between two kinds of balancer on which no user is lost.
@@ -138,10 +139,8 @@ impl Fleet {
         let staying = group
             .present()
             .filter(|node| !gone.contains(node) && !group.settings.edits.leaving.contains(node));
-        let count = staying
-            .chain(new.servers.difference(&old.servers).copied())
-            .collect::<std::collections::BTreeSet<_>>()
-            .len();
+        let count =
+            staying.chain(new.servers.difference(&old.servers).copied()).collect_set().len();
         refuse_if(count == 0, || {
             format!("{name} would have no server. To stop its service: baton group remove {name}")
         })?;

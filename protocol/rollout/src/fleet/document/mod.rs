@@ -19,7 +19,6 @@ pub mod values;
 
 use std::collections::BTreeSet;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::behind::{Behind, Network};
@@ -28,6 +27,7 @@ use crate::fleet::Fleet;
 use crate::fleet::group::Group;
 use crate::fleet::policy::Policy;
 use crate::fleet::settings::definition::{Definition, Domains, GroupKind};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::level::Level;
 use policy::PolicyTable;
@@ -39,7 +39,8 @@ use values::{list, one, optional};
 pub const FRONT_PORT: u16 = 80;
 
 /// Settings of a group. A key that is left out has its default.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Document {
     /// Name of the group.
@@ -153,7 +154,10 @@ impl Fleet {
     }
 
     fn names_of<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> BTreeSet<NodeName> {
-        nodes.into_iter().filter_map(|node| Some(self.members.get(node)?.name.clone())).collect()
+        nodes
+            .into_iter()
+            .filter_map(|node| Some(self.members.get(node)?.name.clone()))
+            .collect_set()
     }
 
     fn document_with(

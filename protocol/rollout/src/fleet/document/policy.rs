@@ -1,6 +1,5 @@
 //! Table `[policy]` of a group. Its keys are the options of `baton group set`.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::values::{Spelled as _, Time, list, one, optional};
@@ -13,12 +12,13 @@ use baton_base::id::GateName;
 use baton_spec::time_zone::TimeZone;
 
 /// Rules for rollouts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct PolicyTable {
     /// Servers that may be down at once: "2", "10%" or "2,10%". By default a tenth, and at least one.
     #[serde(serialize_with = "readable::text::serialize", deserialize_with = "optional")]
-    #[schemars(with = "Option<String>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
     pub max_unavailable: Option<Cap>,
     /// Time for which a service must be ready before it counts as available.
     #[serde(deserialize_with = "one")]
@@ -49,7 +49,7 @@ pub struct PolicyTable {
     pub watch: Time,
     /// Silence after which a server without users leaves the count, or "never".
     #[serde(serialize_with = "write_absence", deserialize_with = "read_absence")]
-    #[schemars(with = "String")]
+    #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub absent_after: AbsentAfter,
     /// Regard for the zones of the servers.
     #[serde(deserialize_with = "one")]

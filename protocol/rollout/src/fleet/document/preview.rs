@@ -3,7 +3,6 @@
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ports::of_slots;
@@ -16,6 +15,7 @@ use crate::fleet::group::{Group, Ports};
 use crate::fleet::policy::Strategy;
 use crate::fleet::settings::definition::GroupKind;
 use crate::slot::Slot;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 
 /// Answer of a server on a definition.
@@ -39,7 +39,8 @@ pub struct ServerFit {
 }
 
 /// Part that a change takes away, and that needs a person's consent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Removal {
     /// Server of the group.
@@ -82,7 +83,8 @@ impl fmt::Display for Removal {
 }
 
 /// Effect of a document.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Preview {
     /// Whether the group is new.
@@ -155,7 +157,7 @@ impl Fleet {
                 .filter_map(|(node, fit)| {
                     Some((self.members.get(node)?.name.clone(), fit.data.clone()))
                 })
-                .collect(),
+                .collect_map(),
             ..Preview::default()
         };
         preview.overwrites = !creates

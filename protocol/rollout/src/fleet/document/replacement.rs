@@ -10,6 +10,7 @@ use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::policy::Policy;
 use crate::fleet::settings::definition::{Builder, Definition, Layout};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
@@ -221,8 +222,10 @@ impl Fleet {
             let edits = &mut group.settings.edits;
             if old.layout.moves_to(&new.layout) {
                 let announced = group.members.values().flat_map(|member| of_slots(member.ports));
-                edits.former_ports =
-                    announced.chain([old.layout.port, old.layout.second_port]).flatten().collect();
+                edits.former_ports = announced
+                    .chain([old.layout.port, old.layout.second_port])
+                    .flatten()
+                    .collect_set();
             }
             edits.leaving.extend(old.servers.difference(&new.servers));
             group.settings.definition =

@@ -3,7 +3,6 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::values::{Size, Time, list, one, optional};
@@ -16,7 +15,8 @@ pub const CDN_NETWORKS_MAX: usize = 512;
 const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// Settings for each nginx that baton sets up.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct SiteSettings {
     /// Time for which the service may be silent during a request; 1h by default.

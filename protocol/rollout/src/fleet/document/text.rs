@@ -1,19 +1,20 @@
 //! Text of a group's document, and the difference between two.
 
 use core::fmt;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
 use super::Document;
+use baton_base::collect::CollectTree as _;
 
 /// Size of a group's file.
 pub const DOCUMENT_BYTES_MAX: u64 = 256 * 1024;
 
 /// Key whose value changes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Difference {
     /// Key with its table, such as `policy.soak`.
     pub key: String,
@@ -55,7 +56,7 @@ impl Document {
     /// Returns the keys that have another value in `after`.
     pub fn differences(&self, after: &Self) -> Vec<Difference> {
         let (before, after) = (self.values(), after.values());
-        let keys = BTreeSet::from_iter(before.keys().chain(after.keys()));
+        let keys = before.keys().chain(after.keys()).collect_set();
         let all = keys.into_iter().map(|key| Difference {
             key: key.clone(),
             before: before.get(key).cloned(),
@@ -72,6 +73,6 @@ impl Document {
             }
             value => vec![(name, value)],
         });
-        flat.map(|(key, value)| (key, value.to_string())).collect()
+        flat.map(|(key, value)| (key, value.to_string())).collect_map()
     }
 }

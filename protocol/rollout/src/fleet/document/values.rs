@@ -4,7 +4,6 @@ use core::fmt;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use schemars::JsonSchema;
 use serde::de::{Error as _, IntoDeserializer as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use toml::Value;
@@ -15,6 +14,7 @@ use crate::fleet::freeze::FreezeWindow;
 use crate::fleet::policy::{Cap, OnFailure, Strategy};
 use crate::fleet::settings::definition::GroupKind;
 use crate::fleet::zones::Zones;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, NodeName};
 use baton_spec::duration;
 
@@ -90,12 +90,14 @@ impl Spelled for Domain {
 }
 
 /// Length of time, such as `90s` or `1h30m`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub struct Time(pub Duration);
 
 /// Number of bytes, such as `500MB`. As in nginx and PHP, each unit is 1024 times the one before.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub struct Size {
     /// Size in units of 1024 bytes.
@@ -228,5 +230,5 @@ pub fn kept_path(text: &str) -> String {
 pub(super) fn kept_paths<'de, D: Deserializer<'de>>(
     input: D,
 ) -> Result<BTreeSet<String>, D::Error> {
-    list(input).map(|paths: Vec<String>| paths.iter().map(|path| kept_path(path)).collect())
+    list(input).map(|paths: Vec<String>| paths.iter().map(|path| kept_path(path)).collect_set())
 }

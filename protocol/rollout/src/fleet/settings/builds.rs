@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::definition::Builder;
 use super::keys::Secret;
 use crate::fleet::Fleet;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, NodeId};
 use baton_mesh::trust::key::SecretKey;
 use baton_release::header::Header;
@@ -38,7 +39,7 @@ impl Fleet {
         all.variables
             .into_iter()
             .map(|(name, it)| (name.clone(), (it.key, values.remove(&name))))
-            .collect()
+            .collect_map()
     }
 
     /// Returns the variables that the next release of a group gets. Code of that release will see them, so only a `node` that runs the
@@ -91,7 +92,7 @@ impl Fleet {
 impl BuildComparison<'_> {
     /// Returns the key of each variable that a build would get now.
     pub fn keys(&self) -> BTreeMap<String, KeyId> {
-        self.own.iter().map(|(name, (key, _))| (name.clone(), *key)).collect()
+        self.own.iter().map(|(name, (key, _))| (name.clone(), *key)).collect_map()
     }
 
     /// Returns the variables that are not known to have had the present values in the build of a release.
@@ -113,7 +114,7 @@ impl BuildComparison<'_> {
             .chain(record.variables.keys())
             .filter(|name| !is_same(name))
             .cloned()
-            .collect()
+            .collect_set()
     }
 
     /// Returns the variables with which a release without a record may have been built.
@@ -124,6 +125,6 @@ impl BuildComparison<'_> {
         });
         may_have_built
             .flat_map(|(name, _)| self.fleet.build_variables(name, &[]).into_keys())
-            .collect()
+            .collect_set()
     }
 }

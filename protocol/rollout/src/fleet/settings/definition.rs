@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::behind::Behind;
@@ -11,6 +10,7 @@ use crate::fleet::Fleet;
 use crate::fleet::document::site::SiteSettings;
 use crate::fleet::event::{Event, Refusal};
 use baton_base::codec::Field;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::level::Level;
 use baton_base::limits::{DOMAINS_MAX, PATH_COMPONENT_BYTES_MAX, PERSIST_MAX, WATCHERS_MAX};
@@ -43,7 +43,8 @@ pub struct Definition {
 }
 
 /// Domains for which a person's command sets up each balancer. No daemon takes one from here, because that takes the rights of root.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Domains {
     /// Domains, the main one first.
     pub names: Vec<Domain>,
@@ -67,7 +68,7 @@ impl Domains {
     /// There are too many, or one is there twice.
     pub fn check(&self) -> Result<(), String> {
         match self.names.len() <= DOMAINS_MAX
-            && BTreeSet::from_iter(&self.names).len() == self.names.len()
+            && (&self.names).collect_set().len() == self.names.len()
         {
             true => Ok(()),
             false => Err(format!("a group has up to {DOMAINS_MAX} different domains")),
@@ -76,7 +77,8 @@ impl Domains {
 }
 
 /// Place at which the releases of a group are built.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Builder<T> {
     /// The server of the group that runs the deployment.
@@ -106,7 +108,8 @@ pub struct Layout {
 }
 
 /// Kind of service that needs more of a server than baton itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum GroupKind {
     /// Files that nginx serves.
@@ -452,6 +455,6 @@ impl Fleet {
             (is_named || configured(name))
                 .then(|| (name.clone(), LocalDefinition { layout: layout.clone(), is_named }))
         });
-        Some(local.collect())
+        Some(local.collect_map())
     }
 }

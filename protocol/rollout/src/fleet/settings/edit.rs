@@ -6,6 +6,7 @@ use super::keys::{COPIES_MAX, KeyCopies, Secret, Vault};
 use super::revision::{Activation, Change, check_name, too_large};
 use crate::fleet::Fleet;
 use crate::fleet::event::Refusal;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId};
 use baton_base::limits::{SETTINGS_BYTES_MAX, VARIABLE_BYTES_MAX, VARIABLES_MAX};
 use baton_base::time::UnixTime;
@@ -119,7 +120,9 @@ impl Fleet {
         let readers = self.readers(&edit.group).into_iter().take(COPIES_MAX);
         let copies = KeyCopies {
             recovery: vault.copy(key, &vault.mesh.0).ok_or_else(unusable)?,
-            servers: readers.filter_map(|node| Some((node, vault.copy(key, &node.0)?))).collect(),
+            servers: readers
+                .filter_map(|node| Some((node, vault.copy(key, &node.0)?)))
+                .collect_map(),
         };
         let Edit { group, vars, activation, person, .. } = edit.clone();
         let change = Change {

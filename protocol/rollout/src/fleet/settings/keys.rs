@@ -14,6 +14,7 @@ use super::revision::Revision;
 use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use baton_base::codec;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, MeshId, NodeId};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
@@ -28,7 +29,8 @@ pub const COPIES_MAX: usize = 512;
 const PADDED_TO: usize = 64;
 
 /// Value of a variable. `Debug` does not show it.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct Secret(pub String);
 
@@ -117,7 +119,7 @@ impl Vault<'_> {
                 String::from_utf8(variable.value.open(key, &self.context(Some(name)))?).ok()?;
             Some((name.clone(), Secret(text.trim_end_matches('\0').to_owned())))
         });
-        opened.collect()
+        opened.collect_map()
     }
 }
 
@@ -188,7 +190,7 @@ impl Fleet {
             .chain(named)
             .copied()
             .filter(|node| self.may_read(name, *node))
-            .collect()
+            .collect_set()
     }
 
     /// Returns whether `node` cannot run the service of a group until a person admits it.
@@ -309,7 +311,7 @@ impl Fleet {
         if shared.len() > COPIES_MAX {
             return Err(Refusal::Limit(format!("a command has at most {COPIES_MAX} keys")));
         }
-        let missing = BTreeSet::from_iter(self.missing_copies(name));
+        let missing = self.missing_copies(name).collect_set();
         let new = Vec::from_iter(shared.iter().filter(|it| missing.contains(&(it.key, it.reader))));
         if !new.iter().all(|it| it.is_proven()) {
             return Err(Refusal::Untrusted(

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::keys::{KeyCopies, Secret};
@@ -12,6 +11,7 @@ use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
 use baton_base::codec;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, NodeId};
 use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::sealing::Sealed;
@@ -28,9 +28,8 @@ const NAME_BYTES_MAX: usize = 100;
 const SEALED_AS: &str = "own lines";
 
 /// Program that a file is for.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum LinePart {
     /// nginx in front of the group: `domain/NAME`.
@@ -58,12 +57,13 @@ impl LinePart {
     /// Returns the parts that a server or a balancer of a group gets.
     pub fn for_role(serves: bool, is_front: bool) -> BTreeSet<Self> {
         let all = [(Self::Domain, is_front), (Self::Site, serves), (Self::Php, serves)];
-        all.into_iter().filter_map(|(part, applies)| applies.then_some(part)).collect()
+        all.into_iter().filter_map(|(part, applies)| applies.then_some(part)).collect_set()
     }
 }
 
 /// Text of each file, by its path: `domain/NAME`, `site/NAME` or `php.conf`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Lines(pub BTreeMap<String, Secret>);
 
 impl Lines {
@@ -97,7 +97,7 @@ impl Lines {
 
     /// Returns the parts that have a file.
     pub fn parts(&self) -> BTreeSet<LinePart> {
-        self.0.keys().filter_map(|path| Some(LinePart::of(path)?.0)).collect()
+        self.0.keys().filter_map(|path| Some(LinePart::of(path)?.0)).collect_set()
     }
 
     /// Returns the files of some parts.
@@ -114,7 +114,7 @@ impl Lines {
 
     fn split(joined: &str) -> Self {
         let files = joined.split('\0').filter_map(|file| file.split_once('\n'));
-        Self(files.map(|(path, text)| (path.to_owned(), Secret(text.to_owned()))).collect())
+        Self(files.map(|(path, text)| (path.to_owned(), Secret(text.to_owned()))).collect_map())
     }
 }
 
@@ -158,7 +158,7 @@ impl Fleet {
         let balancers = definition.into_iter().flat_map(|definition| &definition.balancers);
         let present =
             balancers.filter(|node| self.members.get(node).is_some_and(|member| !member.has_left));
-        present.copied().chain(self.readers(name)).collect()
+        present.copied().chain(self.readers(name)).collect_set()
     }
 
     /// Returns the order for new lines, sealed to a new `key`. The node `by` which it is given can read them, too.
@@ -179,7 +179,7 @@ impl Fleet {
             let readers =
                 self.line_readers(group).into_iter().take(super::keys::COPIES_MAX).chain([by]);
             let servers =
-                readers.filter_map(|node| Some((node, vault.copy(key, &node.0)?))).collect();
+                readers.filter_map(|node| Some((node, vault.copy(key, &node.0)?))).collect_map();
             let text = vault.seal(key, SEALED_AS, &Secret(lines.joined()))?;
             let copies = KeyCopies { recovery: vault.copy(key, &vault.mesh.0)?, servers };
             Some((SealedLines { key: KeyId(key.public()), parts: lines.parts(), text }, copies))

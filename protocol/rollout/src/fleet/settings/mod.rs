@@ -29,6 +29,7 @@ use crate::fleet::once::{Seat, SeatChange};
 use crate::fleet::signed_command::VerifiedCommand;
 use crate::fleet::suspension::{Suspension, SuspensionKind, SuspensionOrder};
 use baton_base::codec::{Field, Variant};
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, LogIndex, NodeId, RevisionId};
 
 pub use activation::{SettingsStep, WantedSettings};
@@ -156,7 +157,7 @@ impl Settings {
             revisions: (!revision.vars.is_empty())
                 .then_some((self.in_force, revision))
                 .into_iter()
-                .collect(),
+                .collect_map(),
             keys: Arc::default(),
             build_only: BTreeMap::new(),
             before: None,

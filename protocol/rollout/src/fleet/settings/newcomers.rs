@@ -26,7 +26,8 @@ pub enum Parity {
 }
 
 /// Reason why a new server waits.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Lack {
     /// The server has not been compared yet.
@@ -38,7 +39,7 @@ pub enum Lack {
     /// The only server in service has data at this place, and does not share it.
     Files(
         #[serde(with = "Variant::<7>")]
-        #[schemars(with = "String")]
+        #[cfg_attr(feature = "schemas", schemars(with = "String"))]
         String,
     ),
 }

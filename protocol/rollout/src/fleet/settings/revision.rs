@@ -12,6 +12,7 @@ use crate::fleet::event::{Event, Refusal};
 use crate::fleet::group::Group;
 use crate::fleet::signed_command::VerifiedCommand;
 use baton_base::codec::Field;
+use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, LogIndex, NodeId, RevisionId};
 use baton_base::limits::{
     REASON_BYTES_MAX, SETTINGS_BYTES_MAX, VARIABLE_NAME_BYTES_MAX, VARIABLES_MAX,
@@ -115,7 +116,7 @@ impl Revision {
         differing(&self.vars, &other.vars)
             .chain(differing(&self.variables, &other.variables))
             .cloned()
-            .collect()
+            .collect_set()
     }
 
     /// Returns the revision after a change.
