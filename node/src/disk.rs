@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use baton_base::codec;
-use baton_base::disk::{Batch, Key, Token, Value, Write};
+use baton_base::disk::{DiskKey, DiskValue, Write, WriteBatch, WriteToken};
 use redb::backends::InMemoryBackend;
 use redb::{
     Database, ReadableDatabase as _, ReadableTable as _, StorageBackend as _, TableDefinition,
@@ -55,11 +55,11 @@ pub enum DiskError {
 /// State on disk, and the channels to change it.
 pub(crate) struct Disk {
     /// State that was there at the start.
-    pub(crate) stored: BTreeMap<Key, Value>,
+    pub(crate) stored: BTreeMap<DiskKey, DiskValue>,
     /// Channel for batches, in order.
-    pub(crate) batches: mpsc::UnboundedSender<Batch>,
+    pub(crate) batches: mpsc::UnboundedSender<WriteBatch>,
     /// Tokens of the synced batches. The channel closes when the disk fails.
-    pub(crate) synced: mpsc::UnboundedReceiver<Token>,
+    pub(crate) synced: mpsc::UnboundedReceiver<WriteToken>,
     pub(crate) room: Room,
 }
 
@@ -141,7 +141,7 @@ fn unusable(path: &Path, cause: &dyn Display) -> DiskError {
     DiskError::Database { path: path.display().to_string(), cause: cause.to_string() }
 }
 
-fn decoded(database: &Database, path: &Path) -> Result<BTreeMap<Key, Value>, DiskError> {
+fn decoded(database: &Database, path: &Path) -> Result<BTreeMap<DiskKey, DiskValue>, DiskError> {
     let mut decoded = BTreeMap::new();
     for (key, value) in read(database).map_err(|it| unusable(path, &it))? {
         let key = codec::decode(&key).map_err(|error| DiskError::Foreign {
@@ -154,7 +154,7 @@ fn decoded(database: &Database, path: &Path) -> Result<BTreeMap<Key, Value>, Dis
 }
 
 /// Reads the state in `path` from a copy in memory. redb writes to each file that it opens, and this one stays as it is.
-pub fn read_copy(path: &Path) -> Result<BTreeMap<Key, Value>, DiskError> {
+pub fn read_copy(path: &Path) -> Result<BTreeMap<DiskKey, DiskValue>, DiskError> {
     let (bytes, copy) =
         (std::fs::read(path).map_err(|it| unusable(path, &it))?, InMemoryBackend::new());
     copy.set_len(bytes.len() as u64)
@@ -176,7 +176,7 @@ pub fn replace(path: &Path, writes: Vec<Write>) -> Result<(), DiskError> {
         .and_then(|file| file.set_len(0))
         .map_err(|it| unusable(&new, &it))?;
     let database = Database::create(&new).map_err(|it| unusable(&new, &it))?;
-    write(&database, &[Batch { token: Token::default(), writes }])
+    write(&database, &[WriteBatch { token: WriteToken::default(), writes }])
         .map_err(|it| unusable(&new, &it))?;
     drop(database);
     std::fs::rename(&new, path).map_err(|it| unusable(path, &it))
@@ -211,8 +211,8 @@ impl Writer {
     /// later messages would rely on unsaved state. A full disk is waited for.
     fn write_all(
         mut self,
-        mut batches: mpsc::UnboundedReceiver<Batch>,
-        synced: &mpsc::UnboundedSender<Token>,
+        mut batches: mpsc::UnboundedReceiver<WriteBatch>,
+        synced: &mpsc::UnboundedSender<WriteToken>,
     ) {
         let mut waiting = Vec::new();
         while let Some(first) = batches.blocking_recv() {
@@ -242,7 +242,7 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, batches: &[Batch]) -> Result<(), redb::Error> {
+    fn write(&mut self, batches: &[WriteBatch]) -> Result<(), redb::Error> {
         let database = self.database.take().map_or_else(|| connect(&self.path), Ok)?;
         write(&database, batches)?;
         self.database = Some(database);
@@ -251,7 +251,7 @@ impl Writer {
 }
 
 /// Writes all batches in one commit. redb syncs at the end of it.
-fn write(database: &Database, batches: &[Batch]) -> Result<(), redb::Error> {
+fn write(database: &Database, batches: &[WriteBatch]) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     {
         let mut table = transaction.open_table(STATE)?;

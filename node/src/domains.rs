@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId};
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::{Node, Operation};
 use baton_rollout::domain::Domain;
 use baton_rollout::fleet::balancers::{CertificateReport, CertificateState, Urgency};
@@ -68,7 +68,7 @@ struct Wish {
     asked_at: LogIndex,
     reported: CertificateReport,
     /// Other balancers that an order has named. One that has named itself could get certificates for the domains otherwise.
-    others: BTreeMap<NodeId, Vec<Address>>,
+    others: BTreeMap<NodeId, Vec<NodeAddress>>,
 }
 
 impl Wish {
@@ -102,7 +102,7 @@ struct Front {
     /// Last order that the keeper knows of.
     asked_at: LogIndex,
     /// Last attempt to find each other balancer: the time, its addresses, and those at which its key has answered.
-    proofs: BTreeMap<NodeId, (Instant, Vec<Address>, Vec<IpAddr>)>,
+    proofs: BTreeMap<NodeId, (Instant, Vec<NodeAddress>, Vec<IpAddr>)>,
     /// Site without domains, as this machine and its nginx allow it.
     empty: Option<Site>,
     logged: Option<String>,
@@ -298,7 +298,7 @@ impl Front {
     /// Returns the addresses at which the other balancers have proved their keys. One that does not answer keeps its `known` ones.
     async fn find(
         &mut self,
-        others: &BTreeMap<NodeId, Vec<Address>>,
+        others: &BTreeMap<NodeId, Vec<NodeAddress>>,
         known: &BTreeMap<NodeId, Vec<IpAddr>>,
     ) -> BTreeMap<NodeId, Vec<IpAddr>> {
         let mut earlier = std::mem::take(&mut self.proofs);
@@ -323,9 +323,10 @@ impl Front {
             }
         });
         self.proofs = join_all(attempts).await.into_iter().collect_map();
-        let addresses = |(node, (.., found)): (&NodeId, &(Instant, Vec<Address>, Vec<IpAddr>))| {
-            Some((*node, Some(found).filter(|it| !it.is_empty()).or(known.get(node))?.clone()))
-        };
+        let addresses =
+            |(node, (.., found)): (&NodeId, &(Instant, Vec<NodeAddress>, Vec<IpAddr>))| {
+                Some((*node, Some(found).filter(|it| !it.is_empty()).or(known.get(node))?.clone()))
+            };
         self.proofs.iter().filter_map(addresses).collect_map()
     }
 }

@@ -90,14 +90,14 @@ mod tests {
     use baton_base::time::UnixTime;
     use baton_mesh::trust::certificate::ServerRights;
     use baton_mesh::trust::key::SecretKey;
-    use baton_mesh::trust::token::{Contacts, KnownVoters, Terms};
+    use baton_mesh::trust::token::{KnownVoters, MeshContacts, TokenTerms};
     use tempfile::tempdir;
 
     use super::*;
 
     fn token(mesh: u8, secret: u8) -> JoinToken {
         let (root, name) = (SecretKey::from_seed([mesh; 32]), format!("mesh{mesh}"));
-        let terms = Terms {
+        let terms = TokenTerms {
             expires: UnixTime(u64::MAX),
             uses: 1,
             role: MemberRole::Member,
@@ -106,7 +106,7 @@ mod tests {
         let addresses = vec![format!("10.0.0.{secret}:7400")];
         let voters =
             KnownVoters { as_of: LogIndex(u64::from(secret)), nodes: vec![NodeId([7; 32])] };
-        let contacts = Contacts { voters, addresses };
+        let contacts = MeshContacts { voters, addresses };
         JoinToken::issue(&root, name.parse().unwrap(), [secret; 32], terms, contacts)
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_rollout::agent::listing::{Applicant, Batch, List, Obstacle, allowed_ports, next_list};
 use baton_rollout::agent::reach::Claim;
 use baton_rollout::fleet::group::Ports;
@@ -70,7 +70,7 @@ struct Keeper {
     /// Last attempt to find each member at its host: the time, the host, and the address at which its key has answered.
     proofs: BTreeMap<NodeId, (Instant, String, Option<IpAddr>)>,
     /// Last choice among the addresses of each member that has several, with its time.
-    choices: BTreeMap<NodeId, (Instant, Address)>,
+    choices: BTreeMap<NodeId, (Instant, NodeAddress)>,
     /// Reason why the last change has failed.
     failure: Option<String>,
     logged: Option<String>,
@@ -178,7 +178,8 @@ impl Keeper {
                     let choice = match recent {
                         Some(choice) => choice,
                         None => {
-                            let announced = member.announced.iter().map(Address::as_str).collect();
+                            let announced =
+                                member.announced.iter().map(NodeAddress::as_str).collect();
                             let target =
                                 Target { node: member.node, announced, ports: member.ports };
                             let at = target.choose(member.present(&mandate.list), claim).await;
@@ -251,7 +252,7 @@ impl Keeper {
                             .iter()
                             .filter(|it| it.name == *server)
                             .flat_map(|it| &it.announced)
-                            .map(Address::as_str)
+                            .map(NodeAddress::as_str)
                     )
                     .join(", ")
                 ),

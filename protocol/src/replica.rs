@@ -229,8 +229,8 @@ impl Replica {
 
     /// Stops at an entry or a snapshot of a higher level. A node that went on without it would differ from the mesh for ever.
     fn is_unreadable(&mut self, index: LogIndex, frame: &[u8]) -> bool {
-        let level = Level::of_frame(frame);
-        if level <= codec::readable() || mutant::active(Mutant::UnknownEntrySkipped) {
+        let level = Level::for_frame(frame);
+        if level <= codec::readable_level() || mutant::active(Mutant::UnknownEntrySkipped) {
             return false;
         }
         if self.stopped_at().is_none() {
@@ -418,7 +418,7 @@ impl Machine for Replica {
     fn check(&self) {
         let Some(((first, _), (last, _))) = self.tail.front().zip(self.tail.back()) else { return };
         let (applied, kept) = (self.fleet().applied(), self.tail.len() as u64);
-        assertion::holds(*last == applied && last.0 - first.0 + 1 == kept, || {
+        assertion::invariant(*last == applied && last.0 - first.0 + 1 == kept, || {
             format!("{kept} entries from {first} to {last} are kept at entry {applied}")
         });
     }

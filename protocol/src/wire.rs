@@ -13,9 +13,9 @@ use baton_base::id::{GroupName, LogIndex, NodeId, PermitId, Round, VoterId};
 use baton_base::time::UnixTime;
 use baton_mesh::consensus::VoterMessage;
 use baton_mesh::gossip::GossipMessage;
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_mesh::swarm::SwarmMessage;
-use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_release::portion::SignedPortion;
 use baton_rollout::agent::balancer::TrafficUpdate;
@@ -28,7 +28,7 @@ use baton_rollout::fleet::signed_command::SignedCommand;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Message {
     /// First message of each side: the certificate chain root → token → node.
-    Proof(Certificate),
+    Proof(NodeCertificate),
     /// Request to join the mesh, from a node that the roster does not contain.
     Apply(Candidate),
     /// Answer to `Apply`: accepted, or the reason why not.
@@ -70,7 +70,7 @@ pub enum Message {
     /// From the leader to a node whose service fails its probe: whether most servers of the group do, so that it stays in use.
     SharedFailure(GroupName, #[serde(with = "Variant::<4>")] bool),
     /// Addresses of a member that the roster does not have yet.
-    Addresses(NodeId, #[serde(with = "Variant::<4>")] Vec<Address>),
+    Addresses(NodeId, #[serde(with = "Variant::<4>")] Vec<NodeAddress>),
     /// From the leader to a server of a group whose new instance fails its visit, or is out of a balancer's reach.
     Visit(GroupName, #[serde(with = "Variant::<5>")] VisitWord),
     /// From a seed to its neighbors: chunks that can be fetched before their release is announced.

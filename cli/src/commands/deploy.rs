@@ -58,7 +58,7 @@ pub struct Arguments {
     #[arg(long)]
     service: Option<ServiceName>,
     /// Version of the release that is made from the directory.
-    #[arg(long, value_parser = Version::spelled)]
+    #[arg(long, value_parser = Version::parse_lenient)]
     version: Option<Version>,
     /// Run the [build] of the directory's baton.toml first, in a copy with the files that git tracks or would add.
     #[arg(long, conflicts_with_all = ["image", "asset"])]

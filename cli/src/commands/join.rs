@@ -67,7 +67,7 @@ struct Joined {
 /// Stores the token. If the daemon could be started, waits until the mesh has admitted this node.
 pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
     let token = read_token(&arguments)?;
-    let granted = token.terms().map_err(Failed::refused)?.role;
+    let granted = token.verified_grant().map_err(Failed::refused)?.role;
     let role = if arguments.witness { MemberRole::Witness } else { granted };
     crate::package::install_if_missing(shared)?;
     let is_out = arguments.instead_of == Some(token.mesh)

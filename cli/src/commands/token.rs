@@ -8,7 +8,7 @@ use baton_api::request::ByPerson;
 use baton_api::view::{TokenView, local_time};
 use baton_api::wall_clock::since_1970;
 use baton_base::id::GroupName;
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_provision::admission::token::{self, NewToken};
 use serde::Serialize;
 use serde_json::json;
@@ -73,7 +73,7 @@ struct Conditions {
     /// host:port at which joining machines reach a voter; may be given more than once [default: the addresses that
     /// the voters give].
     #[arg(long = "address")]
-    addresses: Vec<Address>,
+    addresses: Vec<NodeAddress>,
 }
 
 #[derive(Serialize)]

@@ -121,7 +121,9 @@ fn builder_of(laptop: &Laptop, status: &Status, group: &GroupName) -> Option<Rem
             "setup-step",
             ssh::Input::Text(&json!(Step::OwnKey).to_string()),
         );
-        key.is_ok_and(|key| key.is_some_and(|(_, rights)| rights != Rights::orders(Scope::All)))
+        key.is_ok_and(|key| {
+            key.is_some_and(|(_, rights)| rights != Rights::for_commands(Scope::All))
+        })
     };
     let logins = settings.servers.iter().map(|name| laptop.login_of(name));
     logins

@@ -13,13 +13,13 @@ use baton_api::client::Client;
 use baton_api::exit::{Exit, Failed};
 use baton_api::request::{MaintenanceRequest, WorkReport};
 use baton_base::id::{MaintenanceId, NodeName};
-use baton_base::limits::EVIDENCE_AGE_MAX;
+use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_rollout::fleet::maintenance::{MaintenanceKind, WorkState};
 use baton_rollout::fleet::policy::CapError;
 use baton_rollout::released_text::UPGRADE;
 
 /// Time in which the leader has a report from after the end of a maintenance. The permit can close before the first one of a new daemon.
-const REPORTED_WITHIN: Duration = EVIDENCE_AGE_MAX.saturating_mul(2);
+const REPORTED_WITHIN: Duration = HEALTH_REPORT_AGE_MAX.saturating_mul(2);
 
 /// Pause between two looks at the services.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

@@ -8,7 +8,7 @@ use baton_host::daemon;
 use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_mesh::trust::credential::Signer;
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::token::Contacts;
+use baton_mesh::trust::token::MeshContacts;
 use baton_mesh::trust::{self, recovery};
 use serde::{Deserialize, Serialize};
 
@@ -44,8 +44,8 @@ impl Keys {
         let mesh = MeshFile {
             mesh: MeshId(root.public()),
             name,
-            certificate: trust::founder(&root, secret, node),
-            contacts: Contacts::default(),
+            certificate: trust::founder_certificate(&root, secret, node),
+            contacts: MeshContacts::default(),
             admitted: true,
         };
         mesh.store(&shared.data_dir).map_err(Failed::error)?;

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use baton_base::disk::Token;
+use baton_base::disk::WriteToken;
 use baton_base::id::NodeId;
 use baton_mesh::swarm::{ObjectId, TransferEvent};
 use baton_protocol::node::Input;
@@ -37,7 +37,7 @@ pub(crate) enum News {
     /// The oldest pending batch is synced.
     Synced { daemon_run: u64 },
     /// A batch is reported as synced although it is not: a deliberate mistake.
-    Confirmed { daemon_run: u64, token: Token },
+    Confirmed { daemon_run: u64, token: WriteToken },
     /// The store reports an event.
     Store { daemon_run: u64, event: Box<StoreEvent> },
     /// A chunk was sent completely.

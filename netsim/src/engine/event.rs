@@ -1,7 +1,7 @@
 //! Events of the simulation.
 
 use baton_base::id::{PermitId, ReleaseId};
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_mesh::swarm::ObjectId;
 use baton_protocol::node::{Answer, Failure, Operation};
 use baton_rollout::agent::controller::TrafficHook;
@@ -26,7 +26,7 @@ pub(crate) enum Event {
     /// A single daemon gets news.
     News(Host, News),
     /// A dial succeeds or fails.
-    Dialled { host: Host, daemon_run: u64, address: Address },
+    Dialled { host: Host, daemon_run: u64, address: NodeAddress },
     /// A connection breaks for both peers.
     Cut { conn: ConnId },
     /// A connection is closed if it is still blocked.

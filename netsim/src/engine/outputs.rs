@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use baton_base::disk::Batch;
+use baton_base::disk::WriteBatch;
 use baton_base::mutant::{self, Mutant};
 use baton_mesh::membership::ConnectionCommand;
 use baton_mesh::swarm::TransferCommand;
@@ -122,7 +122,7 @@ impl World {
         }
     }
 
-    fn persist(&mut self, host: Host, batch: Batch) {
+    fn persist(&mut self, host: Host, batch: WriteBatch) {
         let skipped = mutant::active(Mutant::SkippedSync);
         let slow = if skipped { 3000 } else { self.hosts[host].sync_millis };
         let delay = Duration::from_micros(300) + self.within(Duration::from_millis(slow));

@@ -13,7 +13,7 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::rng::Rng;
 use baton_base::time::{Instant, UnixTime};
 use baton_mesh::chunk::ChunkRef;
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::{Input, Node};
 use baton_protocol::state::ReplicatedState;
 
@@ -45,7 +45,7 @@ pub(crate) struct World {
     pub(crate) mesh: Mesh,
     pub(crate) hosts: Vec<SimulatedHost>,
     pub(crate) names: HashMap<NodeId, Host>,
-    pub(crate) addresses: HashMap<Address, Host>,
+    pub(crate) addresses: HashMap<NodeAddress, Host>,
     pub(crate) net: Net,
     pub(crate) catalog: Catalog,
     /// Chunks of each portion that a publisher has signed.

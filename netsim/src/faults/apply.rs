@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use baton_base::collect::CollectTree as _;
-use baton_base::disk::Key;
+use baton_base::disk::DiskKey;
 use baton_base::id::NodeName;
 use baton_base::level::Level;
 use baton_protocol::node::Operation;
@@ -450,7 +450,7 @@ impl World {
     /// Returns whether a restore is allowed. Voters are excluded: consensus does not tolerate one that forgets its
     /// votes.
     fn may_restore(&self, host: Host, disk: &Disk) -> bool {
-        let votes = |disk: &Disk| disk.contents().contains_key(&Key::Voter);
+        let votes = |disk: &Disk| disk.contents().contains_key(&DiskKey::Voter);
         let machine = &self.hosts[host];
         !machine.lost && !votes(disk) && !votes(&machine.disk) && !disk.contents().is_empty()
     }

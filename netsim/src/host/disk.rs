@@ -2,32 +2,32 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use baton_base::disk::{Batch, Key, Value};
+use baton_base::disk::{DiskKey, DiskValue, WriteBatch};
 use baton_base::id::GroupName;
 use baton_base::rng::Rng;
-use baton_mesh::consensus::Kept;
+use baton_mesh::consensus::DurableVoterState;
 
 /// Durable data, and batches that are not synced yet.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
-    durable: BTreeMap<Key, Value>,
-    pending: VecDeque<Batch>,
+    durable: BTreeMap<DiskKey, DiskValue>,
+    pending: VecDeque<WriteBatch>,
 }
 
 impl Disk {
     /// Queues a batch. A later call of [`Disk::sync`] makes it durable.
-    pub(crate) fn write(&mut self, batch: Batch) {
+    pub(crate) fn write(&mut self, batch: WriteBatch) {
         self.pending.push_back(batch);
     }
 
     /// Makes the oldest pending batch durable.
-    pub(crate) fn sync(&mut self) -> Option<Batch> {
+    pub(crate) fn sync(&mut self) -> Option<WriteBatch> {
         let batch = self.pending.pop_front()?;
         self.put(&batch);
         Some(batch)
     }
 
-    fn put(&mut self, batch: &Batch) {
+    fn put(&mut self, batch: &WriteBatch) {
         for (key, value) in &batch.writes {
             match value {
                 Some(value) => self.durable.insert(key.clone(), value.clone()),
@@ -46,12 +46,12 @@ impl Disk {
     }
 
     /// Stores a journal before the first start, as if a daemon had already run.
-    pub(crate) fn begin(&mut self, group: GroupName, journal: Value) {
-        self.durable.insert(Key::Journal(group), journal);
+    pub(crate) fn begin(&mut self, group: GroupName, journal: DiskValue) {
+        self.durable.insert(DiskKey::Journal(group), journal);
     }
 
     /// Stores further data before the first start.
-    pub(crate) fn extend(&mut self, kept: BTreeMap<Key, Value>) {
+    pub(crate) fn extend(&mut self, kept: BTreeMap<DiskKey, DiskValue>) {
         self.durable.extend(kept);
     }
 
@@ -60,12 +60,12 @@ impl Disk {
     }
 
     /// Returns the durable state of the voter.
-    pub(crate) fn kept(&self) -> Kept {
-        Kept::read(&self.durable)
+    pub(crate) fn kept(&self) -> DurableVoterState {
+        DurableVoterState::read(&self.durable)
     }
 
     /// Returns the data that a starting daemon reads.
-    pub(crate) fn contents(&self) -> &BTreeMap<Key, Value> {
+    pub(crate) fn contents(&self) -> &BTreeMap<DiskKey, DiskValue> {
         &self.durable
     }
 }

@@ -5,7 +5,7 @@ use core::time::Duration;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::{Failure, Input, Node};
 use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::agent::warm_up::WarmUp;
@@ -216,7 +216,7 @@ impl World {
     pub(crate) fn give_new_token(&mut self, host: Host) {
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let (config, fleet) = (&self.hosts[host].config, daemon.fleet());
-        let known = match config.voters.are_news(fleet.applied()) {
+        let known = match config.voters.are_newer_than(fleet.applied()) {
             true => config.voters.nodes.clone(),
             false => fleet.voters().all().map(|(_, node)| node).collect(),
         };
@@ -226,7 +226,7 @@ impl World {
             host.is_some_and(|it| !self.hosts[*it].lost)
         };
         let voters = self.voters();
-        if known.iter().any(exists) || !voters.known().are_news(fleet.applied()) {
+        if known.iter().any(exists) || !voters.known().are_newer_than(fleet.applied()) {
             return;
         }
         self.note(&format!("host {host} gets a new token"));
@@ -330,7 +330,7 @@ impl World {
         }
         let old = self.hosts[host].config.addresses.clone();
         let new = address(self.hosts.len() + self.rng.below(1 << 23) as usize);
-        let is_name = |it: &Address| self.shape.is_witness(host) && *it == address(host);
+        let is_name = |it: &NodeAddress| self.shape.is_witness(host) && *it == address(host);
         for gone in old.iter().filter(|it| !is_name(it)) {
             self.addresses.remove(gone);
         }

@@ -60,7 +60,7 @@ impl World {
     fn offer_too_much(&mut self, host: Host) {
         let peers = self.net.peers_of(host);
         let Some(to) = self.rng.pick(&peers).copied() else { return };
-        let largest = ChunkRef { len: CHUNK_BYTES_MAX as u32, ..ChunkRef::of(b"nothing") };
+        let largest = ChunkRef { len: CHUNK_BYTES_MAX as u32, ..ChunkRef::from_bytes(b"nothing") };
         let most = vec![largest; (QUOTA_BYTES * 2 / 3 / u64::from(largest.len)) as usize];
         let [forged, first, second] =
             [vec![largest], most.clone(), most].map(|it| self.portion(host, it));

@@ -8,7 +8,7 @@ use baton_base::id::{ChunkHash, NodeId, ReleaseId};
 use baton_base::rng::Rng;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
-use baton_mesh::swarm::{Bitmap, ObjectId, Part};
+use baton_mesh::swarm::{Bitmap, ObjectId, ReleasePart};
 use baton_release::portion::{Portion, PortionCommand, PortionEvent};
 use baton_rollout::agent::releases::{Contents, StoreCommand, StoreEvent};
 use serde::Deserialize;
@@ -48,10 +48,10 @@ pub(crate) enum ReleaseBehavior {
 pub(crate) type Catalog = BTreeMap<ReleaseId, Made>;
 
 impl Made {
-    pub(crate) fn chunks(&self, part: Part) -> &Arc<[ChunkRef]> {
+    pub(crate) fn chunks(&self, part: ReleasePart) -> &Arc<[ChunkRef]> {
         match part {
-            Part::Manifest => &self.manifest,
-            Part::Content => &self.contents.chunks,
+            ReleasePart::Manifest => &self.manifest,
+            ReleasePart::Content => &self.contents.chunks,
         }
     }
 }
@@ -132,8 +132,8 @@ impl Store {
             return here.contains(&index);
         }
         self.kept.get(&object.release).is_some_and(|kept| match object.part {
-            Part::Manifest => kept.manifest.contains(&index),
-            Part::Content => kept.content.contains(&index) && !kept.rotten.contains(&index),
+            ReleasePart::Manifest => kept.manifest.contains(&index),
+            ReleasePart::Content => kept.content.contains(&index) && !kept.rotten.contains(&index),
         })
     }
 
@@ -194,8 +194,8 @@ impl Store {
         }
         let Some(kept) = self.kept.get_mut(&object.release) else { return false };
         match object.part {
-            Part::Manifest => kept.manifest.insert(index),
-            Part::Content => {
+            ReleasePart::Manifest => kept.manifest.insert(index),
+            ReleasePart::Content => {
                 kept.rotten.remove(&index);
                 kept.content.insert(index)
             }

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use baton_base::codec;
-use baton_base::disk::Key;
+use baton_base::disk::DiskKey;
 use baton_base::id::{GroupName, Incarnation, LogIndex, PermitId, ReleaseId, Term, VoterId};
-use baton_mesh::consensus::{Kept, VoterMessage, VoterPromise};
+use baton_mesh::consensus::{DurableVoterState, VoterMessage, VoterPromise};
 use baton_protocol::wire::Message;
 use baton_rollout::agent::journal::{Journal, JournalStep};
 use baton_rollout::fleet::command::Command;
@@ -83,7 +83,7 @@ impl Promises {
                     )
                 })
             }
-            VoterPromise::Holds(index) => {
+            VoterPromise::HasLog(index) => {
                 self.held.insert(voter, (term, index));
                 if kept.last >= index {
                     return Ok(());
@@ -113,7 +113,7 @@ impl Promises {
             ));
         }
         self.incarnations.insert(host, (incarnation, machine.daemon_run));
-        let kept = machine.disk.contents().get(&Key::Incarnation);
+        let kept = machine.disk.contents().get(&DiskKey::Incarnation);
         let kept: Option<Incarnation> = kept.and_then(|bytes| codec::decode(bytes).ok());
         if kept >= Some(incarnation) {
             return Ok(());
@@ -128,7 +128,7 @@ impl Promises {
         &self,
         host: Host,
         voter: Option<VoterId>,
-        kept: Kept,
+        kept: DurableVoterState,
     ) -> Result<(), String> {
         let Some((voter, (term, index))) = voter.and_then(|it| Some((it, *self.held.get(&it)?)))
         else {
@@ -147,7 +147,7 @@ impl Promises {
 }
 
 fn journal(machine: &SimulatedHost, group: &GroupName) -> Journal {
-    let bytes = machine.disk.contents().get(&Key::Journal(group.clone()));
+    let bytes = machine.disk.contents().get(&DiskKey::Journal(group.clone()));
     bytes.and_then(|bytes| codec::decode(bytes).ok()).unwrap_or_default()
 }
 
@@ -169,7 +169,7 @@ pub(super) fn asks(
 /// Checks that the journal has `permit` before the agent of `host` takes its service down.
 pub(super) fn moves(host: Host, machine: &SimulatedHost, permit: &Permit) -> Result<(), String> {
     let maintenance = || {
-        let bytes = machine.disk.contents().get(&Key::Maintenance)?;
+        let bytes = machine.disk.contents().get(&DiskKey::Maintenance)?;
         codec::decode::<Option<PermitId>>(bytes).ok()?
     };
     let begun = match permit.step() {

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
-use baton_base::limits::EVIDENCE_AGE_MAX;
+use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_base::time::Instant;
 use baton_rollout::fleet::Fleet;
 use baton_rollout::fleet::permit::{Permit, PermitKind, PermitPhase};
@@ -110,7 +110,7 @@ pub(super) fn unproven(
     hosts: &[SimulatedHost],
     leader: Option<Host>,
 ) -> BTreeSet<NodeId> {
-    let long = |since: &Instant| since.after(EVIDENCE_AGE_MAX + SLACK) < now;
+    let long = |since: &Instant| since.after(HEALTH_REPORT_AGE_MAX + SLACK) < now;
     let silent = judge.unproven.iter().filter(|(_, since)| long(since)).map(|(node, _)| *node);
     let cut_off = judge.blocked.iter().filter(|(_, since)| long(since)).filter_map(|(way, _)| {
         let other = match (Some(way.0) == leader, Some(way.1) == leader) {
@@ -156,7 +156,7 @@ fn serves_another(
 
 fn served_for_long(judge: &Judge, host: Host, decided: Instant) -> bool {
     let served = judge.serving.get(&host);
-    served.is_some_and(|since| since.after(EVIDENCE_AGE_MAX + SLACK) < decided)
+    served.is_some_and(|since| since.after(HEALTH_REPORT_AGE_MAX + SLACK) < decided)
 }
 
 fn host_of(hosts: &[SimulatedHost], permit: &Permit) -> Option<Host> {

@@ -2,9 +2,9 @@
 
 use core::time::Duration;
 
-use baton_base::disk::{Batch, Key};
+use baton_base::disk::{DiskKey, WriteBatch};
 use baton_base::level::Level;
-use baton_base::limits::EVIDENCE_AGE_MAX;
+use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_base::time::Instant;
 use baton_protocol::wire::Message;
 use baton_rollout::fleet::signed_command::VerifiedCommand;
@@ -14,7 +14,7 @@ use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 
 /// Time for which the leader may not know that a member has gone back: its last report may be this old, and was on its way before.
-const UNNOTICED_FOR: Duration = EVIDENCE_AGE_MAX.saturating_add(Duration::from_secs(1));
+const UNNOTICED_FOR: Duration = HEALTH_REPORT_AGE_MAX.saturating_add(Duration::from_secs(1));
 
 impl Judge {
     /// Records a command that was written to a disk for the first time. If it raises the level, no member may be behind.
@@ -42,11 +42,11 @@ impl Judge {
     }
 
     /// Checks that a batch has nothing that a daemon of the mesh's level cannot read.
-    pub(super) fn check_stored_forms(&mut self, host: Host, batch: &Batch) {
+    pub(super) fn check_stored_forms(&mut self, host: Host, batch: &WriteBatch) {
         // A snapshot begins with a length. The same state is checked where it is kept by itself.
-        let frames = batch.writes.iter().filter(|(key, _)| *key != Key::Snapshot);
+        let frames = batch.writes.iter().filter(|(key, _)| *key != DiskKey::Snapshot);
         for (key, frame) in frames.filter_map(|(key, value)| Some((key, value.as_ref()?))) {
-            if Level::of_frame(frame) > self.decided_level {
+            if Level::for_frame(frame) > self.decided_level {
                 self.fail(&format!(
                     "rule Levels: host {host} stores {key:?} in a form above the mesh's level"
                 ));
@@ -58,7 +58,7 @@ impl Judge {
     pub(super) fn check_sent_form(&mut self, host: Host, frame: &[u8], message: &Message) {
         let Message::Propose(signed) = message else { return };
         let raises = || signed.statement().is_ok_and(|it| it.command.new_level().is_some());
-        if Level::of_frame(frame) > self.decided_level && !raises() {
+        if Level::for_frame(frame) > self.decided_level && !raises() {
             self.fail(&format!(
                 "rule Levels: host {host} sends a command in a form above the mesh's level"
             ));

@@ -53,7 +53,7 @@ mod zones;
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_base::codec;
-use baton_base::disk::{Batch, Key};
+use baton_base::disk::{DiskKey, WriteBatch};
 use baton_base::id::{Incarnation, LogIndex, NodeId, Nonce, PermitId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::time::Instant;
@@ -229,13 +229,13 @@ impl Judge {
         now: Instant,
         hosts: &[SimulatedHost],
         host: Host,
-        batch: &Batch,
+        batch: &WriteBatch,
     ) {
         if self.sampled {
             return;
         }
         for (key, value) in &batch.writes {
-            if let (Key::Entry(index), Some(value)) = (key, value) {
+            if let (DiskKey::Entry(index), Some(value)) = (key, value) {
                 self.entry_written(now, hosts, host, *index, value);
             }
             if let (Some(permit), Some(machine)) =
@@ -433,10 +433,12 @@ impl Judge {
 }
 
 /// Returns the permit under which a node begins by writing this value.
-fn begun_in(key: &Key, value: Option<&[u8]>) -> Option<PermitId> {
+fn begun_in(key: &DiskKey, value: Option<&[u8]>) -> Option<PermitId> {
     match key {
-        Key::Journal(name) if *name == group() => codec::decode::<Journal>(value?).ok()?.begun(),
-        Key::Maintenance => codec::decode::<Option<PermitId>>(value?).ok()?,
+        DiskKey::Journal(name) if *name == group() => {
+            codec::decode::<Journal>(value?).ok()?.begun()
+        }
+        DiskKey::Maintenance => codec::decode::<Option<PermitId>>(value?).ok()?,
         _ => None,
     }
 }

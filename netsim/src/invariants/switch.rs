@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 
-use baton_base::limits::EVIDENCE_AGE_MAX;
+use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_rollout::agent::controller::{Balance, ServiceAction};
 use baton_rollout::fleet::Fleet;
 use baton_rollout::fleet::command::{Command, Decision, Verdict};
@@ -72,7 +72,7 @@ impl Judge {
                 .into_iter()
                 .filter_map(|slot| self.instances.get(&(host, slot))?.last_proof);
             proofs.any(|(release, at)| {
-                release == rollout.release && decided.at.since(at) <= EVIDENCE_AGE_MAX + SLACK
+                release == rollout.release && decided.at.since(at) <= HEALTH_REPORT_AGE_MAX + SLACK
             })
         };
         match (0..hosts.len())

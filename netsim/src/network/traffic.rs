@@ -4,8 +4,8 @@ use core::time::Duration;
 
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
-use baton_mesh::membership::{Address, ConnectionEvent};
-use baton_mesh::swarm::{ObjectId, Part, TransferEvent};
+use baton_mesh::membership::{ConnectionEvent, NodeAddress};
+use baton_mesh::swarm::{ObjectId, ReleasePart, TransferEvent};
 use baton_protocol::node::Input;
 use baton_rollout::agent::releases::StoreEvent;
 
@@ -19,11 +19,11 @@ use crate::network::link::ConnId;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl World {
-    fn host_at(&self, address: &Address) -> Option<Host> {
+    fn host_at(&self, address: &NodeAddress) -> Option<Host> {
         self.addresses.get(address).copied()
     }
 
-    pub(crate) fn dial(&mut self, host: Host, to: Address) {
+    pub(crate) fn dial(&mut self, host: Host, to: NodeAddress) {
         let daemon_run = self.hosts[host].daemon_run;
         let target = self.host_at(&to);
         let reached = target.filter(|it| !self.net.is_blocked(host, *it));
@@ -34,7 +34,7 @@ impl World {
         self.after(delay, Event::Dialled { host, daemon_run, address: to });
     }
 
-    pub(crate) fn dialled(&mut self, host: Host, daemon_run: u64, to: Address) {
+    pub(crate) fn dialled(&mut self, host: Host, daemon_run: u64, to: NodeAddress) {
         if self.hosts[host].daemon_run != daemon_run {
             return;
         }
@@ -181,7 +181,7 @@ impl World {
         if !open || !self.hosts[from].store.has(object, index) {
             return Input::Transfer(TransferEvent::UploadFailed { to: node, object, index });
         }
-        if object.part == Part::Content {
+        if object.part == ReleasePart::Content {
             self.meter.sent_chunk(from, to);
         }
         let delay = self.net.delay(&mut self.rng, from, to);

@@ -10,12 +10,14 @@ use baton_base::id::{
 use baton_base::rng::Rng;
 use baton_base::time::UnixTime;
 use baton_mesh::chunk::ChunkRef;
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_mesh::swarm::Bandwidth;
 use baton_mesh::trust::certificate::{MemberRole, ServerRights};
 use baton_mesh::trust::credential::{Permission, Rights, Scope, Signer};
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
+use baton_mesh::trust::token::{
+    JoinToken, KnownVoters, MeshContacts, TokenTerms, founder_certificate,
+};
 use baton_protocol::node::NodeConfig;
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
@@ -62,7 +64,7 @@ impl Voters {
         KnownVoters { as_of: self.as_of, nodes: self.hosts.keys().copied().collect() }
     }
 
-    pub(crate) fn bootstrap(&self) -> Vec<Address> {
+    pub(crate) fn bootstrap(&self) -> Vec<NodeAddress> {
         self.hosts.values().copied().chain(0..BOOTSTRAP).map(address).collect()
     }
 }
@@ -94,7 +96,7 @@ pub(crate) fn secret(rng: &mut Rng) -> [u8; 32] {
     bytes
 }
 
-pub(crate) fn address(host: Host) -> Address {
+pub(crate) fn address(host: Host) -> NodeAddress {
     let number = host + 1;
     name(&format!("10.{}.{}.{}:7400", number >> 16, (number >> 8) & 0xff, number & 0xff))
 }
@@ -103,7 +105,7 @@ impl Mesh {
     pub(crate) fn new(rng: &mut Rng) -> Self {
         let root = SecretKey::from_seed(secret(rng));
         let signer = SecretKey::from_seed(secret(rng));
-        let signer = Signer::appoint(&root, signer, name("ann"), Rights::all(), None);
+        let signer = Signer::issue(&root, signer, name("ann"), Rights::all(), None);
         Self {
             root,
             signer,
@@ -119,11 +121,11 @@ impl Mesh {
     }
 
     pub(crate) fn operator_without_releases(&self) -> Signer {
-        Signer::appoint(
+        Signer::issue(
             &self.root,
             SecretKey::from_seed([2; 32]),
             name("bob"),
-            Rights::orders(Scope::All),
+            Rights::for_commands(Scope::All),
             None,
         )
     }
@@ -131,7 +133,7 @@ impl Mesh {
     pub(crate) fn ci_key(&self) -> Signer {
         let permissions = [Permission::Rollback, Permission::Promote].into();
         let rights = Rights { permissions, ..Rights::deployer(Scope::All, Scope::All) };
-        Signer::appoint(&self.root, SecretKey::from_seed([3; 32]), name("ci"), rights, None)
+        Signer::issue(&self.root, SecretKey::from_seed([3; 32]), name("ci"), rights, None)
     }
 
     /// Returns a new token, as the removal of a node withdraws that of the node. It names no voters: `config` adds them.
@@ -139,8 +141,8 @@ impl Mesh {
     fn token(&self, host: Host, rng: &mut Rng) -> JoinToken {
         let (secret, uses) = if host < OWN_TOKENS { (secret(rng), 1) } else { ([1; 32], u32::MAX) };
         let (expires, role) = (UnixTime(EPOCH + EXPIRES_AFTER), MemberRole::Member);
-        let terms = Terms { expires, uses, role, rights: ServerRights::all() };
-        JoinToken::issue(&self.root, mesh_name(), secret, terms, Contacts::default())
+        let terms = TokenTerms { expires, uses, role, rights: ServerRights::all() };
+        JoinToken::issue(&self.root, mesh_name(), secret, terms, MeshContacts::default())
     }
 
     /// Returns the configuration of the node on `host`. Without `voters` it founds the mesh, else it joins with a token
@@ -157,7 +159,7 @@ impl Mesh {
         let key = SecretKey::from_seed(secret(rng));
         let node = NodeId(key.public());
         let certificate = match voters.hosts.is_empty() {
-            true => founder(&self.root, secret(rng), node),
+            true => founder_certificate(&self.root, secret(rng), node),
             false => {
                 self.token(host, rng).certify(node, role).expect("Invariant: the token is whole")
             }

@@ -6,7 +6,7 @@ use baton_base::level::Level;
 use baton_base::limits::LOG_TAIL_ENTRIES;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
-use baton_mesh::swarm::Pace;
+use baton_mesh::swarm::AnnounceTiming;
 use baton_rollout::fleet::policy::{Cap, PolicyChange, Strategy};
 use baton_rollout::slot::SideBySide;
 
@@ -49,7 +49,7 @@ pub(crate) struct Shape {
     pub(crate) wall_ahead: Vec<i64>,
     pub(crate) latency: Latency,
     /// Pace at which neighbors announce new chunks.
-    pub(crate) pace: Pace,
+    pub(crate) pace: AnnounceTiming,
     /// Whether every service takes the same time for the same step.
     pub(crate) even: bool,
     /// Divisor of the time of a service's steps, beyond the minimum of each.
@@ -88,7 +88,7 @@ impl Shape {
             witness: false,
             policy: capped(Cap { percent: Some(10), ..Cap::default() }),
             log_tail: LOG_TAIL_ENTRIES,
-            pace: Pace::default(),
+            pace: AnnounceTiming::default(),
             brisk: 1,
             drift_ppm: vec![0; hosts],
             wall_ahead: vec![0; hosts],
@@ -132,7 +132,7 @@ impl Shape {
             witness: rng.chance(1, 3),
             policy,
             log_tail: if rng.chance(1, 2) { 24 + rng.below(64) as usize } else { LOG_TAIL_ENTRIES },
-            pace: Pace::default(),
+            pace: AnnounceTiming::default(),
             brisk: 1,
             drift_ppm: (0..hosts).map(|_| drift(rng)).collect(),
             wall_ahead: (0..hosts).map(|_| ahead(rng)).collect(),

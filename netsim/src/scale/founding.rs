@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use baton_base::codec;
-use baton_base::disk::{Batch, Key, Value};
+use baton_base::disk::{DiskKey, DiskValue, WriteBatch};
 use baton_base::id::{LogIndex, RolloutId, VoterId};
 use baton_base::machine::Machine as _;
 use baton_base::time::{Instant, UnixTime};
@@ -26,7 +26,7 @@ const FOUNDER: VoterId = VoterId(1);
 /// Sole voter, which writes the initial log.
 struct Scribe {
     voter: Voter,
-    disk: BTreeMap<Key, Value>,
+    disk: BTreeMap<DiskKey, DiskValue>,
     fleet: Fleet,
     now: Instant,
     failed: Option<String>,
@@ -35,8 +35,8 @@ struct Scribe {
 /// Initial state of all nodes, and the additional disk content of the founder.
 pub(crate) struct Founded {
     pub(crate) state: Arc<ReplicatedState>,
-    pub(crate) founder: BTreeMap<Key, Value>,
-    pub(crate) journal: Value,
+    pub(crate) founder: BTreeMap<DiskKey, DiskValue>,
+    pub(crate) journal: DiskValue,
 }
 
 /// Founds a mesh of all `configs`, with `first` running everywhere. The first config is the founder's. The log already
@@ -123,7 +123,7 @@ impl Scribe {
         };
         let settings = consensus::VoterConfig::with_tail(founder.seed, founder.log_tail);
         let command = Some(signed(founder, LogIndex(0), command));
-        let voter = Voter::found(settings, FOUNDER, founder.node, Instant::ZERO, command);
+        let voter = Voter::bootstrap(settings, FOUNDER, founder.node, Instant::ZERO, command);
         let voter = voter.map_err(|error| error.to_string())?;
         let (disk, fleet) = (BTreeMap::new(), Fleet::default());
         let mut scribe = Self { voter, disk, fleet, now: Instant::ZERO, failed: None };
@@ -151,7 +151,7 @@ impl Scribe {
                         self.failed.get_or_insert(refusal.to_string());
                     }
                 }
-                consensus::Output::WantSnapshot { at } if at == self.fleet.applied() => {
+                consensus::Output::CreateSnapshot { at } if at == self.fleet.applied() => {
                     let data = codec::encode(&self.fleet);
                     let input = consensus::Input::SnapshotReady { index: at, data };
                     self.voter.handle(self.now, input);
@@ -161,7 +161,7 @@ impl Scribe {
         }
     }
 
-    fn persist(&mut self, batch: Batch) {
+    fn persist(&mut self, batch: WriteBatch) {
         for (key, value) in batch.writes {
             match value {
                 Some(value) => self.disk.insert(key, value),

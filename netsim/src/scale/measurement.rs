@@ -10,7 +10,7 @@ use core::time::Duration;
 use baton_base::id::ReleaseId;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
-use baton_mesh::swarm::Pace;
+use baton_mesh::swarm::AnnounceTiming;
 use baton_protocol::node::{Node, Operation};
 use baton_rollout::coordinator::voters::wanted;
 use baton_rollout::fleet::policy::Cap;
@@ -36,10 +36,10 @@ const LINK_BYTES_PER_MS: u64 = 125_000;
 const TICK: Duration = Duration::from_millis(5);
 
 /// Pace at which neighbors announce new chunks: slow enough for several in a message.
-const GATHERED: Pace = Pace {
-    batch: Duration::from_millis(400),
+const GATHERED: AnnounceTiming = AnnounceTiming {
+    batch_delay: Duration::from_millis(400),
     urgent_gap: Duration::from_millis(100),
-    beat: Duration::from_millis(100),
+    tick: Duration::from_millis(100),
 };
 
 /// Interval at which the progress of the run is checked.
@@ -161,7 +161,7 @@ impl<'a> Run<'a> {
         let count = u32::try_from(count).ok();
         let mut policy = capped(Cap { count, ..Cap::default() });
         policy.min_healthy = Some(MIN_HEALTHY);
-        let pace = if full { Pace::default() } else { GATHERED };
+        let pace = if full { AnnounceTiming::default() } else { GATHERED };
         let shape = Shape { policy, log_tail: 1_024, pace, brisk: BRISK, ..Shape::calm(nodes) };
         let mut world = World::new(Rng::new(seed), &shape, false);
         world.judge.sampled = true;

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::marker::PhantomData;
 use std::path::PathBuf;
 
-use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::certificate::NodeCertificate;
 use baton_rollout::fleet::document::preview::Preview;
 use baton_rollout::fleet::signed_command::OutsideOrder;
 use hyper::Method;
@@ -295,7 +295,7 @@ pub fn event_stream() -> Route<After, Events> {
 }
 
 /// Asks a server for its certificate.
-pub fn member() -> Route<(), Certificate> {
+pub fn member() -> Route<(), NodeCertificate> {
     Route::new(Method::GET, "/v1/member", "Prove that this server belongs to the mesh")
 }
 

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_base::codec;
-use baton_base::disk::{Key, Write};
+use baton_base::disk::{DiskKey, Write};
 use baton_base::id::{MeshId, MeshName, NodeId};
 use baton_mesh::consensus::LogEntry;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::token::Contacts;
+use baton_mesh::trust::token::MeshContacts;
 use baton_rollout::first_format::{self, State};
 use baton_spec::service::Run;
 use data_encoding::HEXLOWER;
@@ -103,10 +103,10 @@ pub async fn migrate(
         store::write_atomically(&path, &codec::encode(signed))?;
     }
     let contacts = match signer {
-        Some(_) => bequeath(dir, &fleet).map(|()| Contacts::default())?,
+        Some(_) => bequeath(dir, &fleet).map(|()| MeshContacts::default())?,
         None => {
-            writes.push((Key::Fleet, Some(codec::encode(&fleet).into())));
-            Contacts { addresses: bootstrap, voters }
+            writes.push((DiskKey::Fleet, Some(codec::encode(&fleet).into())));
+            MeshContacts { addresses: bootstrap, voters }
         }
     };
     disk::replace(&dir.join(STATE_FILE), writes)?;
@@ -140,18 +140,19 @@ fn read_disk(dir: &Path, old_files: &Path) -> Result<OldDisk, SuccessionError> {
         return Err(SuccessionError::Refused(text.to_owned()));
     }
     let stored = disk::read_copy(&path)?;
-    let state =
-        stored.get(&Key::Fleet).ok_or_else(|| unreadable(&path)("it has no state of the mesh"))?;
+    let state = stored
+        .get(&DiskKey::Fleet)
+        .ok_or_else(|| unreadable(&path)("it has no state of the mesh"))?;
     let state = State::decode(state).map_err(unreadable(&path))?;
     let (mut writes, mut lost_commands) = (Vec::new(), 0);
     for (key, value) in stored {
         match key {
-            Key::Journal(_) => {
+            DiskKey::Journal(_) => {
                 let journal = first_format::journal(&value).map_err(unreadable(&path))?;
                 writes.push((key, Some(codec::encode(&journal).into())));
             }
-            Key::AddressBook => writes.push((key, Some(value))),
-            Key::Entry(index) if index > state.applied => {
+            DiskKey::AddressBook => writes.push((key, Some(value))),
+            DiskKey::Entry(index) if index > state.applied => {
                 let entry: LogEntry = codec::decode(&value).map_err(unreadable(&path))?;
                 lost_commands += usize::from(entry.command().is_some());
             }
@@ -184,7 +185,7 @@ fn founders_signer(dir: &Path, root: &SecretKey) -> Result<Signer, SuccessionErr
     }
     let key = keys::load_or_create(dir, KeyFile::FirstPublisher)?;
     let name = "founder".parse().map_err(unreadable(dir))?;
-    let signer = Signer::appoint(root, key, name, Rights::all(), None);
+    let signer = Signer::issue(root, key, name, Rights::all(), None);
     keys::store_signer(dir, &signer)?;
     Ok(signer)
 }

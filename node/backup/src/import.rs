@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use baton_base::codec;
-use baton_base::disk::Key;
+use baton_base::disk::DiskKey;
 use baton_base::id::{MeshId, ReleaseId};
 use baton_mesh::trust::credential::Signer;
 use baton_release::header::ReadHeader as _;
@@ -139,7 +139,7 @@ pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, SuccessionEr
             ));
         }
         None if root.is_some_and(|root| MeshId(root.public()) == old) => {}
-        None if read(&dir.join(STATE_FILE))?.contains_key(&Key::Incarnation) => {}
+        None if read(&dir.join(STATE_FILE))?.contains_key(&DiskKey::Incarnation) => {}
         None => return Ok(aside.exists().then_some(aside)),
     }
     let files = [
@@ -161,7 +161,7 @@ pub fn leave(store: &Store, old: MeshId) -> Result<Option<PathBuf>, SuccessionEr
         if aside.join(STATE_FILE).exists() { aside.join(STATE_FILE) } else { dir.join(STATE_FILE) };
     let stored = read(&state)?;
     let mut journals = Vec::new();
-    for (key, value) in stored.into_iter().filter(|(key, _)| matches!(key, Key::Journal(_))) {
+    for (key, value) in stored.into_iter().filter(|(key, _)| matches!(key, DiskKey::Journal(_))) {
         let journal: Journal = codec::decode(&value).map_err(unreadable(&state))?;
         let journal = Journal { step: JournalStep::Nothing, weight: Default::default(), ..journal };
         journals.push((key, Some(codec::encode(&journal).into())));

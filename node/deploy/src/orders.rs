@@ -137,7 +137,7 @@ mod tests {
         let packed = Store::open(data.path()).unwrap().pack(&request, &|_| {}).unwrap();
         let root = SecretKey::from_seed([1; 32]);
         let (mesh, name) = (MeshId(root.public()), "ann".parse().unwrap());
-        let signer = Signer::appoint(&root, root.clone(), name, Rights::all(), None);
+        let signer = Signer::issue(&root, root.clone(), name, Rights::all(), None);
         let release = signer.sign(&packed.header);
         let draft = |command| {
             let by = NodeId([2; 32]);

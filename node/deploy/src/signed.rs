@@ -61,7 +61,7 @@ impl SignedRelease {
     pub fn make(signer: &Signer, new: NewRelease, beside: &Path) -> Result<Self, Failed> {
         let now = since_1970().as_secs();
         let credential = signer.credential();
-        if credential.expired_at(UnixTime(now)) {
+        if credential.is_expired_at(UnixTime(now)) {
             return Err(Failed::refused(ReleaseError::Expired(credential.name.clone())));
         }
         let named = check_runnable(&new.directory, true).map_err(Failed::refused)?;

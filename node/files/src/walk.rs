@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use baton_base::path::SafePath;
-use baton_mesh::chunker::Params;
+use baton_mesh::chunker::ChunkParams;
 use baton_release::manifest::{EntryKind, MODE_BITS, Manifest, ManifestEntry};
 
 use super::error::At;
@@ -54,7 +54,8 @@ pub fn walk(source: &Path, except: &[PathBuf]) -> Result<Found, StoreError> {
     let found = list(source, except, &Exclusions::of(source)?)?;
     // Checks names, parents and links. The content of the files is not known yet.
     let empty = found.entries.iter().map(emptied).collect();
-    Manifest::new(Params::SMALL, None, empty).map_err(|error| StoreError::source(source, error))?;
+    Manifest::new(ChunkParams::SMALL, None, empty)
+        .map_err(|error| StoreError::source(source, error))?;
     Ok(found)
 }
 

@@ -147,7 +147,7 @@ mod tests {
         {
             fs::write(tree.path().join(path), bytes).unwrap();
             let mut differences = Differences::in_tree(tree.path().to_owned());
-            differences.add(path, Expected::Chunks(vec![ChunkRef::of(b"sound")]));
+            differences.add(path, Expected::Chunks(vec![ChunkRef::from_bytes(b"sound")]));
             assert_eq!(differences.first_remaining().is_some(), is_named);
         }
     }

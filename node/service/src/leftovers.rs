@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_base::id::ReleaseId;
-use baton_base::limits::JOB_STOP_WITHIN;
+use baton_base::limits::JOB_STOP_TIMEOUT;
 use baton_base::time::UnixTime;
 use baton_rollout::agent::jobs::Leftover;
 use baton_rollout::fleet::job::RunId;
@@ -35,7 +35,7 @@ const LEFT_MAX: usize = 64;
 const KILLED_LISTED_FOR: u64 = 300;
 
 /// Seconds after its timeout from which a run counts as ended, although no daemon has seen its end.
-const UNSEEN_END_AFTER: u64 = 3 * JOB_STOP_WITHIN.as_secs();
+const UNSEEN_END_AFTER: u64 = 3 * JOB_STOP_TIMEOUT.as_secs();
 
 /// Pause between two looks at the leftovers.
 pub const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -252,7 +252,7 @@ impl Leftovers {
             Some(unit) => _ = self.systemd.clear(unit).await,
             None => {
                 _ = ServiceHandle::new(dir, self.shim.for_jobs())
-                    .stop(libc::SIGTERM, JOB_STOP_WITHIN)
+                    .stop(libc::SIGTERM, JOB_STOP_TIMEOUT)
                     .await
             }
         }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{GroupName, ReleaseId};
-use baton_base::limits::JOB_STOP_WITHIN;
+use baton_base::limits::JOB_STOP_TIMEOUT;
 use baton_rollout::agent::jobs::JobAction;
 use baton_rollout::agent::task::TaskAction;
 use baton_rollout::fleet::task::{TaskOutcome, TaskRun};
@@ -21,7 +21,7 @@ use super::supervisor::unit::UnitSupervisor;
 const TASKS: &str = ".tasks";
 
 /// Number of the signal that asks a task to end after its timeout, and the time that it then has.
-const STOP: (i32, std::time::Duration) = (15, JOB_STOP_WITHIN);
+const STOP: (i32, std::time::Duration) = (15, JOB_STOP_TIMEOUT);
 
 /// Program that runs tasks of a group.
 pub enum TaskRunner {

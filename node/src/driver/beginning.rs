@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use baton_base::collect::CollectTree as _;
-use baton_base::disk::Key;
+use baton_base::disk::DiskKey;
 use baton_base::id::GroupName;
 use baton_base::level::Level;
 use baton_base::limits::LOG_TAIL_ENTRIES;
-use baton_mesh::membership::Address;
-use baton_mesh::swarm::Pace;
+use baton_mesh::membership::NodeAddress;
+use baton_mesh::swarm::AnnounceTiming;
 use baton_protocol::node::{Node, NodeConfig};
 use baton_rollout::fleet::group::Ports;
 
@@ -42,7 +42,8 @@ pub(super) fn begin(
     net: &NetHandle,
     disk: &disk::Disk,
 ) -> Result<Begun, NodeError> {
-    let founds = founds(&config.data_dir, identity, !disk.stored.contains_key(&Key::Incarnation))?;
+    let founds =
+        founds(&config.data_dir, identity, !disk.stored.contains_key(&DiskKey::Incarnation))?;
     let node_config = node_config(config, identity, net)?;
     let (now, wall) = (clock::now(), clock::wall());
     let name = identity.mesh.name.clone();
@@ -80,7 +81,7 @@ fn node_config(
     identity: &Identity,
     net: &NetHandle,
 ) -> Result<NodeConfig, NodeError> {
-    let parse = |text: &String| text.parse::<Address>().ok();
+    let parse = |text: &String| text.parse::<NodeAddress>().ok();
     let known = identity.mesh.contacts.addresses.iter().chain(&config.bootstrap);
     let bootstrap: Vec<_> = known.filter_map(parse).collect();
     let addresses = match config.advertise.is_empty() {
@@ -121,7 +122,7 @@ fn node_config(
         fixed_ports: config.sources.fixed_ports(),
         seed,
         log_tail: LOG_TAIL_ENTRIES,
-        pace: Pace::default(),
+        pace: AnnounceTiming::default(),
         bandwidth: config.bandwidth,
     })
 }

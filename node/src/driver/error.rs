@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use baton_base::id::GroupName;
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::StartError;
 
 use crate::disk::{DiskError, STATE_FILE};
@@ -73,7 +73,7 @@ pub enum NodeError {
     )]
     Copy {
         /// Address of the original.
-        original: Address,
+        original: NodeAddress,
     },
     /// The mesh knew a later state of this node. The daemon has caught up with that, and must start again.
     #[error("this server's disk was restored from an older copy; the daemon starts again")]

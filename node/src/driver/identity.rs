@@ -53,14 +53,14 @@ pub(super) fn establish(config: &Config) -> Result<Identity, NodeError> {
 /// expires later was made later.
 fn is_newer(token: &JoinToken, tried: &MeshFile) -> bool {
     let end = chain::verify(tried.mesh, &tried.certificate).map_or(UnixTime(0), |it| it.expires);
-    !tried.admitted && token.terms().is_ok_and(|terms| terms.expires > end)
+    !tried.admitted && token.verified_grant().is_ok_and(|terms| terms.expires > end)
 }
 
 #[cfg(test)]
 mod tests {
     use baton_base::id::LogIndex;
     use baton_mesh::trust::certificate::ServerRights;
-    use baton_mesh::trust::token::{Contacts, KnownVoters, Terms};
+    use baton_mesh::trust::token::{KnownVoters, MeshContacts, TokenTerms};
     use tempfile::tempdir;
 
     use super::*;
@@ -70,14 +70,14 @@ mod tests {
         let dir = tempdir().unwrap();
         let root = SecretKey::from_seed([1; 32]);
         let addresses_with = |expires, address: &str| {
-            let terms = Terms {
+            let terms = TokenTerms {
                 expires: UnixTime(expires),
                 uses: 1,
                 role: MemberRole::Member,
                 rights: ServerRights::all(),
             };
             let voters = KnownVoters { as_of: LogIndex(1), nodes: vec![NodeId([7; 32])] };
-            let contacts = Contacts { voters, addresses: vec![address.to_owned()] };
+            let contacts = MeshContacts { voters, addresses: vec![address.to_owned()] };
             let shop = "shop".parse().unwrap();
             let token = JoinToken::issue(&root, shop, [2; 32], terms, contacts);
             let file = dir.path().join("token");

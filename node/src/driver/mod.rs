@@ -41,11 +41,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use baton_base::disk::{Batch, Token};
+use baton_base::disk::{WriteBatch, WriteToken};
 use baton_base::id::{GroupName, LogIndex};
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
-use baton_mesh::membership::{Address, ConnectionCommand, Roster};
+use baton_mesh::membership::{ConnectionCommand, NodeAddress, Roster};
 use baton_mesh::swarm::{TransferCommand, TransferEvent};
 use baton_mesh::trust::credential::Signer;
 use baton_protocol::node::{Input, Node, Output};
@@ -137,7 +137,7 @@ pub async fn start(
         node = %config.name,
         id = identity.node.short(),
         listen = ?net.handle.listen_addresses(),
-        reached_at = node.config().addresses.iter().map(Address::as_str).collect::<Vec<_>>().join(" "),
+        reached_at = node.config().addresses.iter().map(NodeAddress::as_str).collect::<Vec<_>>().join(" "),
         "running"
     );
     for (group, port) in
@@ -261,7 +261,7 @@ fn read_balancer(
 
 /// Sources of inputs.
 struct Sources {
-    synced: mpsc::UnboundedReceiver<Token>,
+    synced: mpsc::UnboundedReceiver<WriteToken>,
     events: mpsc::Receiver<NetEvent>,
     stored: mpsc::Receiver<Stored>,
     services: mpsc::Receiver<(InstanceName, ServiceEvent)>,
@@ -288,7 +288,7 @@ struct Driver {
     config: Config,
     node: Node,
     means: Means,
-    batches: mpsc::UnboundedSender<Batch>,
+    batches: mpsc::UnboundedSender<WriteBatch>,
     store_commands: mpsc::UnboundedSender<StoreCommand>,
     /// Queues of actions. A group that the config no longer has is missing: the node is about to leave it, and nothing may
     /// happen to its service.
@@ -309,7 +309,7 @@ struct Driver {
     /// Time from which the reserve is filled again.
     reserve_at: Instant,
     /// Addresses at which others reach this node.
-    addresses: watch::Sender<Vec<Address>>,
+    addresses: watch::Sender<Vec<NodeAddress>>,
     /// Whether the machine boots, and the units of the services wait for this daemon.
     awaits_boot: bool,
     /// Whether the node has asked for a new daemon.
@@ -454,7 +454,7 @@ impl Driver {
     /// Records that the mesh is founded, before any other node hears of it.
     async fn found(
         &mut self,
-        synced: &mut mpsc::UnboundedReceiver<Token>,
+        synced: &mut mpsc::UnboundedReceiver<WriteToken>,
     ) -> Result<(), NodeError> {
         let first = synced.recv().await.ok_or_else(unwritable)?;
         keys::mark_founded(&self.config.data_dir)?;

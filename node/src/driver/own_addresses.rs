@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use if_addrs::IfOperStatus;
 
 /// Addresses that a node advertises: as many as the mesh takes of a member.
@@ -27,7 +27,7 @@ pub(super) fn listen_on(address: SocketAddr) -> Vec<SocketAddr> {
 
 /// Returns where others reach a node that listens on `listening`, the most likely address first. Loopback
 /// addresses are used only on a machine that has no others.
-pub(super) fn find(listening: &[SocketAddr], bootstrap: &[Address]) -> Vec<Address> {
+pub(super) fn find(listening: &[SocketAddr], bootstrap: &[NodeAddress]) -> Vec<NodeAddress> {
     let mut candidates: Vec<_> = routed(bootstrap).chain(on_interfaces()).collect();
     candidates.retain(|ip| !ip.is_loopback());
     candidates.extend([IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()]);
@@ -35,7 +35,7 @@ pub(super) fn find(listening: &[SocketAddr], bootstrap: &[Address]) -> Vec<Addre
 }
 
 /// Returns whether only this machine can reach an address.
-pub(super) fn is_loopback(address: &Address) -> bool {
+pub(super) fn is_loopback(address: &NodeAddress) -> bool {
     address.as_str().parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
 }
 
@@ -46,7 +46,7 @@ pub(super) fn is_listened_on(address: SocketAddr, listening: &[SocketAddr]) -> b
         && UdpSocket::bind((address.ip(), 0)).is_ok()
 }
 
-fn choose(listening: &[SocketAddr], candidates: &[IpAddr]) -> Vec<Address> {
+fn choose(listening: &[SocketAddr], candidates: &[IpAddr]) -> Vec<NodeAddress> {
     let mut chosen: Vec<SocketAddr> = Vec::new();
     let specific = listening.iter().filter(|address| !address.ip().is_unspecified());
     chosen.extend(specific);
@@ -68,8 +68,9 @@ fn choose(listening: &[SocketAddr], candidates: &[IpAddr]) -> Vec<Address> {
 /// Returns own addresses from which this machine reaches the bootstrap nodes and the rest of the world.
 /// Connecting a datagram socket sends nothing: it only asks the routing table. The last two targets are in
 /// networks that are reserved for documentation (RFC 5737, RFC 3849).
-fn routed(bootstrap: &[Address]) -> impl Iterator<Item = IpAddr> {
-    let targets = bootstrap.iter().map(Address::as_str).chain(["192.0.2.1:9", "[2001:db8::1]:9"]);
+fn routed(bootstrap: &[NodeAddress]) -> impl Iterator<Item = IpAddr> {
+    let targets =
+        bootstrap.iter().map(NodeAddress::as_str).chain(["192.0.2.1:9", "[2001:db8::1]:9"]);
     // Names are not resolved, as that may take long and the interfaces tell the rest.
     targets.filter_map(|target| {
         let target: SocketAddr = target.parse().ok()?;

@@ -204,7 +204,7 @@ impl SeedContext {
 
     /// Refuses a release that some servers may be unable to read.
     fn check_level(&self, signed: &SignedHeader) -> Result<(), SeedError> {
-        let (needed, present) = (Level::of_frame(&signed.bytes), self.level);
+        let (needed, present) = (Level::for_frame(&signed.bytes), self.level);
         if needed <= present {
             return Ok(());
         }
@@ -388,13 +388,7 @@ mod tests {
         let (key, name) = (SecretKey::from_seed([1; 32]), "web1".parse().unwrap());
         let context = SeedContext {
             store: Arc::new(Store::open(data.path()).unwrap()),
-            publisher: Some(Arc::new(Signer::appoint(
-                &key,
-                key.clone(),
-                name,
-                Rights::all(),
-                None,
-            ))),
+            publisher: Some(Arc::new(Signer::issue(&key, key.clone(), name, Rights::all(), None))),
             node: NodeId(key.public()),
             mesh: MeshId(key.public()),
             credentials: KnownCredentials::default(),

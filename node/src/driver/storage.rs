@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use baton_base::id::{NodeId, ReleaseId};
-use baton_mesh::swarm::{ObjectId, Part};
+use baton_mesh::swarm::{ObjectId, ReleasePart};
 use baton_release::manifest::Manifest;
 use baton_release::portion::{PortionCommand, PortionEvent};
 use baton_rollout::agent::releases::{CheckScope, Contents, StoreCommand, StoreEvent};
@@ -225,11 +225,11 @@ fn write(store: &Store, chunk: BulkEvent) -> Option<Stored> {
     // The queue's room is held until the chunk is written.
     let BulkEvent { from, frame, room: _room } = chunk;
     let BulkFrame { release, manifest, index, bytes } = frame;
-    let part = if manifest { Part::Manifest } else { Part::Content };
+    let part = if manifest { ReleasePart::Manifest } else { ReleasePart::Content };
     let object = ObjectId { release, part };
     let written = match part {
-        Part::Manifest => store.write_manifest_piece(release, index, &bytes),
-        Part::Content => store.write_chunk(release, index, &bytes),
+        ReleasePart::Manifest => store.write_manifest_piece(release, index, &bytes),
+        ReleasePart::Content => store.write_chunk(release, index, &bytes),
     };
     match written {
         Ok(_) => Some(Stored::Chunk { from, object, index }),
@@ -248,8 +248,8 @@ fn write(store: &Store, chunk: BulkEvent) -> Option<Stored> {
 /// Reads a chunk and verifies it. Blocks.
 pub(super) fn read(store: &Store, object: ObjectId, index: u32) -> Result<Vec<u8>, StoreError> {
     match object.part {
-        Part::Manifest => store.read_manifest_piece(object.release, index),
-        Part::Content => store.read_chunk(object.release, index),
+        ReleasePart::Manifest => store.read_manifest_piece(object.release, index),
+        ReleasePart::Content => store.read_chunk(object.release, index),
     }
 }
 
@@ -280,8 +280,8 @@ mod tests {
         };
         let release = store.pack(&request, &|_| {}).unwrap().id;
         let from = NodeId([1; 32]);
-        for part in [Part::Manifest, Part::Content] {
-            let manifest = part == Part::Manifest;
+        for part in [ReleasePart::Manifest, ReleasePart::Content] {
+            let manifest = part == ReleasePart::Manifest;
             let bytes = read(&store, ObjectId { release, part }, 0).unwrap();
             let event = |bytes: Vec<u8>| BulkEvent {
                 from,

@@ -2,7 +2,7 @@ use std::path::Path;
 
 use baton_base::id::{MeshId, NodeId};
 use baton_mesh::trust;
-use baton_mesh::trust::token::Contacts;
+use baton_mesh::trust::token::MeshContacts;
 use tempfile::tempdir;
 
 use super::*;
@@ -26,8 +26,8 @@ fn init(data_dir: &Path) {
     let mesh = MeshFile {
         mesh: MeshId(root.public()),
         name: "prod".parse().unwrap(),
-        certificate: trust::founder(&root, [2; 32], NodeId(node.public())),
-        contacts: Contacts::default(),
+        certificate: trust::founder_certificate(&root, [2; 32], NodeId(node.public())),
+        contacts: MeshContacts::default(),
         admitted: true,
     };
     mesh.store(data_dir).unwrap();

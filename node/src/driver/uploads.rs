@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
-use baton_mesh::swarm::{ObjectId, Part};
+use baton_mesh::swarm::{ObjectId, ReleasePart};
 use tokio::sync::mpsc;
 
 use super::recent_chunks::RecentChunks;
@@ -157,5 +157,5 @@ fn frame(upload: Upload, mut bytes: Arc<Vec<u8>>) -> BulkFrame {
     if mutant::active(Mutant::ServesWrongBytes) {
         Arc::make_mut(&mut bytes).reverse();
     }
-    BulkFrame { release, manifest: part == Part::Manifest, index, bytes }
+    BulkFrame { release, manifest: part == ReleasePart::Manifest, index, bytes }
 }

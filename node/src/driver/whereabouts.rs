@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_base::id::NodeId;
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::Input;
 use futures::future::join_all;
 use tokio::sync::watch;
@@ -31,7 +31,7 @@ const FORMER_TRIED_FOR: Duration = Duration::from_secs(600);
 pub(super) struct Home {
     file: PathBuf,
     node: NodeId,
-    earlier: Vec<Address>,
+    earlier: Vec<NodeAddress>,
 }
 
 impl Home {
@@ -52,7 +52,7 @@ impl Home {
     /// Keeps the file up to date. Returns only if the original comes back at a former address.
     pub(super) async fn watch(
         mut self,
-        own: watch::Receiver<Vec<Address>>,
+        own: watch::Receiver<Vec<NodeAddress>>,
         listening: Vec<SocketAddr>,
     ) -> NodeError {
         let (began, mut written) = (Instant::now(), self.earlier.clone());
@@ -70,14 +70,18 @@ impl Home {
         }
     }
 
-    fn write(&self, addresses: &[Address]) -> bool {
+    fn write(&self, addresses: &[NodeAddress]) -> bool {
         let text = String::from_iter(addresses.iter().map(|it| format!("{it}\n")));
         write_atomically(&self.file, text.as_bytes()).is_ok() // a full disk has its own message
     }
 }
 
 /// Returns the first of these addresses at which a daemon on another machine, or at another port, proves the key of `node`.
-async fn find(node: NodeId, addresses: &[Address], listening: &[SocketAddr]) -> Option<Address> {
+async fn find(
+    node: NodeId,
+    addresses: &[NodeAddress],
+    listening: &[SocketAddr],
+) -> Option<NodeAddress> {
     let answers = join_all(addresses.iter().map(|it| who_answers(it.as_str()))).await;
     let is_twin = |answer: Option<(NodeId, SocketAddr)>| {
         answer.is_some_and(|(found, at)| {
@@ -95,7 +99,7 @@ impl Driver {
         // Without any network, the last addresses are the best guess.
         let is_offline = found.iter().all(own_addresses::is_loopback);
         if self.config.advertise.is_empty() && found != config.addresses && !is_offline {
-            let reached_at = Vec::from_iter(found.iter().map(Address::as_str)).join(" ");
+            let reached_at = Vec::from_iter(found.iter().map(NodeAddress::as_str)).join(" ");
             tracing::info!(reached_at, "this server has other addresses now");
             self.addresses.send_replace(found.clone());
             self.feed(Input::Addresses(found));
@@ -103,7 +107,7 @@ impl Driver {
     }
 
     /// Looks for another daemon with the key of this node.
-    pub(super) fn seek_twin(&self, addresses: Vec<Address>) {
+    pub(super) fn seek_twin(&self, addresses: Vec<NodeAddress>) {
         let (node, tell) = (self.node.id(), self.tell_result.clone());
         let listening = self.means.net.listen_addresses().to_vec();
         tokio::spawn(async move {

@@ -5,7 +5,7 @@ mod prometheus;
 use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId, NodeName, Version};
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_rollout::agent::gates::GateResult;
 use baton_rollout::agent::listing::host_of;
 use baton_rollout::agent::reach::Claim;
@@ -45,7 +45,7 @@ pub(crate) struct Subject {
 #[derive(Clone, Debug)]
 pub(crate) struct Green {
     node: NodeId,
-    announced: Vec<Address>,
+    announced: Vec<NodeAddress>,
     port: u16,
 }
 
@@ -62,7 +62,7 @@ impl Subject {
     pub(crate) fn of(fleet: &Fleet, group: &GroupName, window: Duration) -> Self {
         let server = |node: NodeId| {
             let member = fleet.members().get(&node)?;
-            let addresses = member.addresses.iter().map(Address::to_string).collect();
+            let addresses = member.addresses.iter().map(NodeAddress::to_string).collect();
             Some(Server { name: member.name.clone(), addresses })
         };
         let servers = |nodes: Vec<NodeId>| -> Vec<_> {
@@ -97,7 +97,7 @@ fn green(fleet: &Fleet, name: &GroupName) -> Vec<Green> {
 impl Green {
     /// Returns where this node reaches the instance, as `host:port`.
     async fn address(&self) -> Option<String> {
-        let announced = self.announced.iter().map(Address::as_str).collect();
+        let announced = self.announced.iter().map(NodeAddress::as_str).collect();
         let ports = Ports { service: Some(self.port), ..Ports::default() };
         let at = Target { node: self.node, announced, ports }.choose(None, Claim::Stays).await;
         Some(format!("{}:{}", host_of(self.announced.get(at)?.as_str()), self.port))

@@ -30,7 +30,7 @@ pub(crate) async fn of(node: &NodeHandle) -> Deployers {
         let servers = fleet.members().iter().filter(|(_, it)| !it.has_left);
         let servers =
             servers.map(|(id, it)| (is_near(*id).then_some(*id), it.name.to_string(), it.role));
-        let void = fleet.credentials().iter().filter(|it| it.is_revoked() || it.expired_at(now));
+        let void = fleet.credentials().iter().filter(|it| it.is_revoked() || it.is_expired_at(now));
         (Vec::from_iter(servers), Vec::from_iter(void.map(|it| it.key)))
     });
     let (servers, void) = known.await.unwrap_or_default();

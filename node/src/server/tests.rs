@@ -7,7 +7,7 @@ use baton_base::level::Level;
 use baton_base::limits::LOG_TAIL_ENTRIES;
 use baton_base::machine::Machine as _;
 use baton_base::time::{Instant, UnixTime};
-use baton_mesh::swarm::{Bandwidth, Pace};
+use baton_mesh::swarm::{AnnounceTiming, Bandwidth};
 use baton_mesh::trust;
 use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
@@ -46,10 +46,10 @@ impl Founder {
         let config = NodeConfig {
             node,
             key,
-            operator: Some(Signer::appoint(&root(), root(), name, Rights::all(), None)),
+            operator: Some(Signer::issue(&root(), root(), name, Rights::all(), None)),
             recovery: None,
             mesh: MeshId(root().public()),
-            certificate: trust::founder(&root(), [3; 32], node),
+            certificate: trust::founder_certificate(&root(), [3; 32], node),
             boot: BootId(1),
             level: Level::HIGHEST,
             upgraded_at: UnixTime(0),
@@ -66,7 +66,7 @@ impl Founder {
             fixed_ports: Default::default(),
             seed: 4,
             log_tail: LOG_TAIL_ENTRIES,
-            pace: Pace::default(),
+            pace: AnnounceTiming::default(),
             bandwidth: Bandwidth::default(),
         };
         let (now, shop) = (Instant::ZERO, "shop".parse().unwrap());
@@ -111,7 +111,7 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
     };
     let packed = Store::open(data.path()).unwrap().pack(&request, &|_| {}).unwrap();
     let name = "web1".parse().unwrap();
-    let publisher = Signer::appoint(&root(), root(), name, Rights::all(), None);
+    let publisher = Signer::issue(&root(), root(), name, Rights::all(), None);
     let header = publisher.sign(&packed.header);
 
     let mut founder = Founder::new(Vec::new());

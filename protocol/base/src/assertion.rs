@@ -12,7 +12,7 @@ pub const ENABLED: bool = cfg!(any(debug_assertions, feature = "mutants"));
 /// invariants must detect it without this help.
 #[inline]
 #[allow(clippy::panic)]
-pub fn holds(condition: bool, message: impl FnOnce() -> String) {
+pub fn invariant(condition: bool, message: impl FnOnce() -> String) {
     if ENABLED && !condition && !mutant::is_any_active() {
         panic!("Invariant: {}", message());
     }

@@ -5,28 +5,28 @@ use core::time::Duration;
 /// Pauses before the attempts after a failure. Each pause is twice as long as the one before, up to a maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
-    first: Duration,
-    longest: Duration,
+    initial: Duration,
+    max: Duration,
     failures: u32,
 }
 
 impl Backoff {
     /// Creates a back-off without failures.
-    pub const fn new(first: Duration, longest: Duration) -> Self {
-        Self { first, longest, failures: 0 }
+    pub const fn new(initial: Duration, max: Duration) -> Self {
+        Self { initial, max, failures: 0 }
     }
 
     /// Returns the pause that follows the next failure.
-    pub fn pause(&self) -> Duration {
+    pub fn delay(&self) -> Duration {
         let doubled = 1_u32.checked_shl(self.failures).unwrap_or(u32::MAX);
-        self.first.saturating_mul(doubled).min(self.longest)
+        self.initial.saturating_mul(doubled).min(self.max)
     }
 
     /// Counts a failure, and returns the pause before the next attempt.
     pub fn fail(&mut self) -> Duration {
-        let pause = self.pause();
+        let delay = self.delay();
         self.failures = self.failures.saturating_add(1);
-        pause
+        delay
     }
 
     /// Returns the number of failures since the last success.
@@ -45,11 +45,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_longest_and_begin_anew_after_a_success() {
+    fn delay_doubles_up_to_the_maximum_and_resets_after_a_success() {
         let seconds = Duration::from_secs;
         let mut backoff = Backoff::new(seconds(5), seconds(60));
-        let mut pauses = || [0; 6].map(|_| backoff.fail().as_secs());
-        assert_eq!(pauses(), [5, 10, 20, 40, 60, 60]);
+        let mut delays = || [0; 6].map(|_| backoff.fail().as_secs());
+        assert_eq!(delays(), [5, 10, 20, 40, 60, 60]);
         assert!((0..1_000).all(|_| backoff.fail() == seconds(60)));
         backoff.reset();
         assert_eq!(backoff.fail(), seconds(5));

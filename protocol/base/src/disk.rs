@@ -1,6 +1,6 @@
 //! Data that a node keeps across restarts: a small key-value store, written in atomic batches.
 //!
-//! A machine that may send a message only after some data is on disk emits a [`Batch`] with a [`Token`]. It
+//! A machine that may send a message only after some data is on disk emits a [`WriteBatch`] with a [`WriteToken`]. It
 //! holds the message back until the driver confirms that token. Each stored value is read once, at startup.
 
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::id::{GroupName, LogIndex};
 
 /// Key in the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Key {
+pub enum DiskKey {
     /// Hard state of the consensus: term, vote and commit index.
     HardState,
     /// Snapshot of the consensus: its log index and the fleet state at that index.
@@ -37,22 +37,22 @@ pub enum Key {
 }
 
 /// Value stored under a key. Shared, because it may be large.
-pub type Value = Arc<[u8]>;
+pub type DiskValue = Arc<[u8]>;
 
 /// Change to one key: a new value, or `None` to delete it.
-pub type Write = (Key, Option<Value>);
+pub type Write = (DiskKey, Option<DiskValue>);
 
 /// Identifies a batch until it is confirmed. The tokens of one machine are confirmed in order.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
-pub struct Token(pub u64);
+pub struct WriteToken(pub u64);
 
 /// Changes that become durable together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Batch {
+pub struct WriteBatch {
     /// Token to confirm once the batch is synced.
-    pub token: Token,
+    pub token: WriteToken,
     /// Changes, in order. A later change to the same key wins.
     pub writes: Vec<Write>,
 }

@@ -107,19 +107,19 @@ impl Failpoint {
 #[cfg(feature = "failpoints")]
 static ARMED: std::sync::OnceLock<(Failpoint, fn())> = std::sync::OnceLock::new();
 
-/// Makes this process call `act` whenever it reaches `at`. Only the first call has an effect.
+/// Makes this process call `action` whenever it reaches `at`. Only the first call has an effect.
 #[cfg(feature = "failpoints")]
-pub fn arm(at: Failpoint, act: fn()) {
-    let _ = ARMED.set((at, act));
+pub fn arm(at: Failpoint, action: fn()) {
+    let _ = ARMED.set((at, action));
 }
 
 /// Runs the armed action if `point` is the armed failpoint.
 #[cfg(feature = "failpoints")]
 pub fn reach(point: Failpoint) {
-    if let Some((at, act)) = ARMED.get()
+    if let Some((at, action)) = ARMED.get()
         && *at == point
     {
-        act();
+        action();
     }
 }
 

@@ -123,7 +123,7 @@ impl Version {
     ///
     /// # Errors
     /// The text is no name even so.
-    pub fn spelled(text: &str) -> Result<Self, IdError> {
+    pub fn parse_lenient(text: &str) -> Result<Self, IdError> {
         text.trim().replace(['+', '/'], "-").parse().or_else(|_| text.parse())
     }
 }
@@ -301,13 +301,18 @@ impl Round {
 }
 
 impl Incarnation {
-    /// Returns the incarnation of the next start. `chance` tells apart daemons that start on copies of one disk.
-    pub fn next_start(self, chance: u32) -> Self {
-        Self(self.earlier().0.saturating_add(1 << u32::BITS).saturating_add(chance.into()))
+    /// Returns the incarnation of the next start. `random` tells apart daemons that start on copies of one disk.
+    pub fn next_start(self, random: u32) -> Self {
+        Self(
+            self.without_random_part()
+                .0
+                .saturating_add(1 << u32::BITS)
+                .saturating_add(random.into()),
+        )
     }
 
     /// Returns the lowest incarnation with the same count of starts.
-    pub fn earlier(self) -> Self {
+    pub fn without_random_part(self) -> Self {
         Self(self.0 & !u64::from(u32::MAX))
     }
 }
@@ -396,16 +401,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_lives_that_follow_on_one_each_is_later_and_neither_is_the_other() {
+    fn incarnations_from_copies_of_one_disk_are_later_and_distinct() {
         let before = Incarnation(0).next_start(u32::MAX);
         let (one, other) = (before.next_start(1), before.next_start(2));
         assert!(before < one && one < other && other < one.next_start(0));
-        assert_eq!(one.earlier(), other.earlier());
+        assert_eq!(one.without_random_part(), other.without_random_part());
         assert_eq!(Incarnation(u64::MAX).next_start(1), Incarnation(u64::MAX)); // as read from a corrupt disk
     }
 
     #[test]
-    fn ids_are_read_as_they_are_written() {
+    fn permit_and_rollout_ids_round_trip_through_text() {
         let permit = PermitId { granted_at: LogIndex(26), ordinal: 3 };
         assert_eq!(permit.to_string().parse(), Ok(permit));
         assert_eq!(RolloutId(LogIndex(26)).to_string().parse(), Ok(RolloutId(LogIndex(26))));
@@ -418,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn names_hold_to_their_letters() {
+    fn invalid_names_are_rejected() {
         assert!("web-1.eu_2".parse::<NodeName>().is_ok());
         for bad in ["", "-a", ".", "..", "a/b", "ü", &"x".repeat(NAME_BYTES_MAX + 1)] {
             assert!(bad.parse::<NodeName>().is_err(), "{bad}");
@@ -426,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_come_back_from_text() {
+    fn hashes_and_permit_ids_parse_from_text() {
         let id = ChunkHash([0xa7; 32]);
         assert_eq!(id.to_string().parse(), Ok(id));
         assert_eq!("p17.2".parse(), Ok(PermitId { granted_at: LogIndex(17), ordinal: 2 }));

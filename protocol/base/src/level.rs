@@ -26,12 +26,12 @@ impl Level {
     pub const HIGHEST: Self = Self::SEVENTH;
 
     /// Returns the level that can read a frame. A frame that no level can read counts as one of the lowest.
-    pub fn of_frame(frame: &[u8]) -> Self {
-        frame.first().and_then(|version| Self::of_version(*version)).unwrap_or_default()
+    pub fn for_frame(frame: &[u8]) -> Self {
+        frame.first().and_then(|version| Self::from_version(*version)).unwrap_or_default()
     }
 
     /// Returns the level whose frames begin with this byte.
-    pub(crate) fn of_version(version: u8) -> Option<Self> {
+    pub(crate) fn from_version(version: u8) -> Option<Self> {
         match version {
             0 | 2 => None,
             1 => Some(Self::LOWEST),

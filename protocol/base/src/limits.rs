@@ -86,7 +86,7 @@ pub const BALANCER_STATE_BYTES_MAX: usize = 64;
 pub const GATE_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 /// Maximum age of the health evidence on which a permit is granted or begun.
-pub const EVIDENCE_AGE_MAX: Duration = Duration::from_secs(3);
+pub const HEALTH_REPORT_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// Workers of one release. Each has a unit, whose state is read at every probe.
 pub const WORKERS_MAX: usize = 16;
@@ -110,7 +110,7 @@ pub const SCHEDULE_BYTES_MAX: usize = 256;
 pub const JOB_HISTORY: usize = 10;
 
 /// Time that a job has to end after its timeout, before it is killed.
-pub const JOB_STOP_WITHIN: Duration = Duration::from_secs(10);
+pub const JOB_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of variables of a group, and of its `vars`.
 pub const VARIABLES_MAX: usize = 256;

@@ -121,14 +121,14 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn ordinary_paths_are_taken() {
+    fn ordinary_paths_are_accepted() {
         for good in ["a", "bin/web", "a/.hidden", "a/..b", "a b/ü\n", "..."] {
             assert_eq!(good.parse::<SafePath>().map(String::from), Ok(good.to_owned()));
         }
     }
 
     #[test]
-    fn what_could_leave_is_refused() {
+    fn escaping_and_malformed_paths_are_rejected() {
         let long = "x".repeat(PATH_COMPONENT_BYTES_MAX + 1);
         let deep = "x/".repeat(PATH_BYTES_MAX);
         for bad in ["", "/", "/etc", ".", "..", "../a", "a/../b", "a//b", "a/", "a/.", "a\0b"] {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_decoded_path_is_a_checked_path() {
+    fn decoding_validates_the_path() {
         let bytes = crate::codec::encode(&"../etc".to_owned());
         assert!(crate::codec::decode::<SafePath>(&bytes).is_err());
     }

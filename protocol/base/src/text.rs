@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_text_keeps_its_first_words_and_its_last_lines() {
+    fn long_text_keeps_its_start_and_its_last_lines() {
         assert_eq!(shorten("short", 10), "short");
         assert_eq!(shorten("größer als alles", 15), "gr … alles");
         let frames = "  File \"app.py\", line 7\n".repeat(90);
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn slips_find_their_word_and_others_none() {
+    fn typos_get_a_suggestion_and_unrelated_words_do_not() {
         let known = ["data_dir", "listen", "token", "token_file"];
         assert_eq!(nearest("data-dir", &known), Some("data_dir"));
         assert_eq!(nearest("lisen", &known), Some("listen"));

@@ -14,16 +14,16 @@ use baton_base::machine::{Machine as _};
 use baton_mesh::membership::{ConnectionEvent};
 use baton_protocol::node::{Input, Node, NodeConfig, Output};
 use baton_base::time::{Instant, UnixTime};
-use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::certificate::{NodeCertificate, MemberRole, ServerRights};
 use baton_mesh::trust::{founder};
 use baton_mesh::trust::key::{SecretKey};
-use baton_mesh::trust::token::{Contacts, JoinToken, KnownVoters, Terms};
+use baton_mesh::trust::token::{MeshContacts, JoinToken, KnownVoters, TokenTerms};
 use baton_protocol::wire::{Message};
 use libfuzzer_sys::fuzz_target;
 
 const TODAY: UnixTime = UnixTime(1_800_000_000);
 
-struct Target {
+struct Harness {
     node: Node,
     now: Instant,
     peer: NodeId,
@@ -33,7 +33,7 @@ fn key(number: u8) -> SecretKey {
     SecretKey::from_seed([number; 32])
 }
 
-impl Target {
+impl Harness {
     /// Creates the founder of a mesh, and a peer that is connected to it.
     fn new() -> Self {
         let (mesh, node) = (MeshId(key(1).public()), NodeId(key(2).public()));
@@ -51,7 +51,7 @@ recovery: None,
             name: "web1".parse().unwrap(),
             zone: None,
             addresses: vec!["10.0.0.1:7400".parse().unwrap()],
-            voters: KnownVoters { as_of: LogIndex(0), nodes: Vec::new() },
+            voters: KnownVoters { with_readable_level: LogIndex(0), nodes: Vec::new() },
             bootstrap: Vec::new(),
             groups: [("web".parse().unwrap(), Default::default())].into(),
             watches: Vec::new(),
@@ -67,8 +67,8 @@ recovery: None,
         let node = Node::found(config, Instant::ZERO, TODAY, name).unwrap();
         let peer = NodeId(key(3).public());
         let mut target = Self { node, now: Instant::ZERO, peer };
-        target.passes(20);
-        target.tell(Input::Connection(ConnectionEvent::Connected {
+        target.advance(20);
+        target.feed(Input::Connection(ConnectionEvent::Connected {
             node: peer,
             address: None,
             level: Level::HIGHEST,
@@ -76,7 +76,7 @@ recovery: None,
         target
     }
 
-    fn tell(&mut self, input: Input) {
+    fn feed(&mut self, input: Input) {
         self.node.handle(self.now, input);
         while let Some(output) = self.node.poll_output() {
             if let Output::Persist(batch) = output {
@@ -85,15 +85,15 @@ recovery: None,
         }
     }
 
-    fn passes(&mut self, ticks: u32) {
+    fn advance(&mut self, ticks: u32) {
         for _ in 0..ticks {
             self.now = self.now.after(Duration::from_millis(100));
-            self.tell(Input::Timeout);
+            self.feed(Input::Timeout);
         }
     }
 
     fn send(&mut self, frame: Vec<u8>) {
-        self.tell(Input::Control { from: self.peer, frame });
+        self.feed(Input::Control { from: self.peer, frame });
     }
 
     /// Lets the peer join the mesh.
@@ -108,26 +108,26 @@ recovery: None,
             incarnation: Incarnation(1),
         };
         self.send(codec::encode(&Message::Apply(candidate)));
-        self.passes(3);
+        self.advance(3);
         assert_eq!(self.node.fleet().members().len(), 2);
     }
 }
 
-fn certificate(peer: NodeId) -> Certificate {
-    let terms = Terms {
+fn certificate(peer: NodeId) -> NodeCertificate {
+    let terms = TokenTerms {
         expires: UnixTime(TODAY.0 + 3_600),
         uses: 1,
         role: MemberRole::Member,
         rights: ServerRights::all(),
     };
     let name = "acme".parse().unwrap();
-    let token = JoinToken::issue(&key(1), name, [5; 32], terms, Contacts::default());
+    let token = JoinToken::issue(&key(1), name, [5; 32], terms, MeshContacts::default());
     token.certify(peer, MemberRole::Member).unwrap()
 }
 
 fuzz_target!(|data: &[u8]| {
     let Some((first, mut rest)) = data.split_first() else { return };
-    let mut target = Target::new();
+    let mut target = Harness::new();
     if first % 4 != 0 {
         target.admit();
     }
@@ -135,8 +135,8 @@ fuzz_target!(|data: &[u8]| {
         let length = usize::from(u16::from_le_bytes(*length)).min(more.len());
         let (frame, more) = more.split_at(length);
         target.send(frame.to_vec());
-        target.passes(1);
+        target.advance(1);
         rest = more;
     }
-    target.passes(20);
+    target.advance(20);
 });

@@ -28,7 +28,7 @@ fuzz_target!(|data: &[u8]| {
     }
     let line = String::from_utf8_lossy(data);
     let _ = check_request::group_asked_for(&line).unwrap_or(&line).parse::<GroupName>();
-    let _ = codec::decode_raised::<Header>(data);
+    let _ = codec::decode_with_min_level::<Header>(data);
     if let Ok(signed) = codec::decode::<SignedHeader>(data) {
         let _ = release::verify(&signed, MeshId([1; 32]), &KnownCredentials::default());
     }

@@ -15,22 +15,24 @@ use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::swarm::{
-    Bandwidth, Bitmap, Input, ObjectId, Output, Pace, Part, Swarm, SwarmConfig, SwarmMessage,
-    TransferCommand, TransferEvent, Want,
+    AnnounceTiming, Bandwidth, Bitmap, Input, ObjectId, Output, ReleasePart, Swarm, SwarmConfig,
+    SwarmMessage, TransferCommand, TransferEvent, WantedObject,
 };
 
 const PEERS: u8 = 20;
-const FEW: u32 = 1_024;
-const MANY: u32 = 16 * FEW;
-const OBJECT: ObjectId = ObjectId { release: ReleaseId([9; 32]), part: Part::Content };
+const FEW_CHUNKS: u32 = 1_024;
+const MANY_CHUNKS: u32 = 16 * FEW_CHUNKS;
+const OBJECT: ObjectId = ObjectId { release: ReleaseId([9; 32]), part: ReleasePart::Content };
 
 fn main() {
     for (name, origin) in [("a receiver", false), ("an origin with little that is new", true)] {
         let run = if origin { seed } else { receive };
-        run(FEW); // warms up
-        let (few, many) = (run(FEW), run(MANY));
+        run(FEW_CHUNKS); // warms up
+        let (few, many) = (run(FEW_CHUNKS), run(MANY_CHUNKS));
         let ratio = many.as_secs_f64() / few.as_secs_f64();
-        println!("{name}: {few:?} an event with {FEW} chunks, {many:?} with {MANY}: {ratio:.1} x");
+        println!(
+            "{name}: {few:?} an event with {FEW_CHUNKS} chunks, {many:?} with {MANY_CHUNKS}: {ratio:.1} x"
+        );
     }
 }
 
@@ -39,7 +41,7 @@ fn swarm(chunks: u32, have: Bitmap, origin: bool) -> Swarm {
     let mut swarm = Swarm::new(SwarmConfig {
         zone: zone.clone(),
         seed: 1,
-        pace: Pace::default(),
+        announce_timing: AnnounceTiming::default(),
         bandwidth: Bandwidth::default(),
     });
     let hash = |n: u32| ChunkHash(*blake3::hash(&n.to_le_bytes()).as_bytes());
@@ -48,35 +50,35 @@ fn swarm(chunks: u32, have: Bitmap, origin: bool) -> Swarm {
         let node = NodeId([peer; 32]);
         swarm.handle(Instant::ZERO, Input::PeerUp { node, zone: zone.clone() });
     }
-    let want = Want { object: OBJECT, chunks, have, origin, priority: 0 };
+    let want = WantedObject { object: OBJECT, chunks, have, origin, priority: 0 };
     swarm.handle(Instant::ZERO, Input::Want(want));
     swarm
 }
 
-fn say(swarm: &mut Swarm, now: Instant, peer: u8, message: SwarmMessage) {
+fn deliver(swarm: &mut Swarm, now: Instant, peer: u8, message: SwarmMessage) {
     swarm.handle(now, Input::Message { from: NodeId([peer; 32]), message });
 }
 
-fn interest(swarm: &mut Swarm, have: &Bitmap) {
+fn deliver_interest(swarm: &mut Swarm, have: &Bitmap) {
     for peer in 1..=PEERS {
         let have = have.clone();
         let message = SwarmMessage::Interest { object: OBJECT, have, origin: false, answer: false };
-        say(swarm, Instant::ZERO, peer, message);
+        deliver(swarm, Instant::ZERO, peer, message);
     }
 }
 
 /// Twenty peers get the chunks one after the other, and this node asks them.
 fn receive(chunks: u32) -> Duration {
     let mut swarm = swarm(chunks, Bitmap::empty(chunks), false);
-    interest(&mut swarm, &Bitmap::empty(chunks));
-    let began = std::time::Instant::now();
+    deliver_interest(&mut swarm, &Bitmap::empty(chunks));
+    let started = std::time::Instant::now();
     let (mut now, mut events) = (Instant::ZERO, 0);
     for batch in 0..chunks / 64 {
         let indexes: Vec<u32> = (batch * 64..(batch + 1) * 64).collect();
         for peer in 1..=PEERS {
             events += 1;
             let indexes = indexes.clone();
-            say(
+            deliver(
                 &mut swarm,
                 now,
                 peer,
@@ -97,7 +99,7 @@ fn receive(chunks: u32) -> Duration {
             }
         }
     }
-    began.elapsed() / events
+    started.elapsed() / events
 }
 
 /// Twenty peers lack the last 64 chunks, and tell of each that comes to them.
@@ -105,8 +107,8 @@ fn seed(chunks: u32) -> Duration {
     let mut swarm = swarm(chunks, Bitmap::full(chunks), true);
     let mut have = Bitmap::full(chunks);
     (chunks - 64..chunks).for_each(|index| assert!(have.remove(index), "it was there"));
-    interest(&mut swarm, &have);
-    let began = std::time::Instant::now();
+    deliver_interest(&mut swarm, &have);
+    let started = std::time::Instant::now();
     let (mut now, mut events) = (Instant::ZERO, 0);
     while let Some(output) = swarm.poll_output() {
         let Output::Transfer(TransferCommand::Upload { to, object, index }) = output else {
@@ -118,8 +120,8 @@ fn seed(chunks: u32) -> Duration {
         for peer in 1..=PEERS {
             events += 1;
             let message = SwarmMessage::Have { object, indexes: vec![index], owed: vec![] };
-            say(&mut swarm, now, peer, message);
+            deliver(&mut swarm, now, peer, message);
         }
     }
-    began.elapsed() / events
+    started.elapsed() / events
 }

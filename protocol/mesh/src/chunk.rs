@@ -15,7 +15,7 @@ pub struct ChunkRef {
 
 impl ChunkRef {
     /// Returns the reference to a chunk of these bytes, which must be less than 4 GiB.
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn from_bytes(bytes: &[u8]) -> Self {
         let hash = ChunkHash(*blake3::hash(bytes).as_bytes());
         Self { hash, len: u32::try_from(bytes.len()).unwrap_or(u32::MAX) }
     }

@@ -8,29 +8,29 @@ use serde::{Deserialize, Serialize};
 
 use baton_base::limits::CHUNK_BYTES_MAX;
 
-/// Average chunk size for trees of up to [`TREE_BYTES_AT_SMALLEST`]. Small enough that an edit costs little, large
+/// Average chunk size for trees of up to [`SMALL_TREE_BYTES_MAX`]. Small enough that an edit costs little, large
 /// enough that the manifest stays under a thousandth of the tree.
-const AVERAGE_SMALLEST: u32 = 64 * 1024;
+const AVERAGE_BYTES_MIN: u32 = 64 * 1024;
 
 /// Largest average that `fastcdc` accepts. The largest chunk then has [`CHUNK_BYTES_MAX`].
-const AVERAGE_LARGEST: u32 = 4 * 1024 * 1024;
+const AVERAGE_BYTES_MAX: u32 = 4 * 1024 * 1024;
 
 /// Tree size above which the average grows with the tree. Up to trees of 1 TiB, a manifest then names at most about
 /// 262,144 chunks (9 MiB).
-const TREE_BYTES_AT_SMALLEST: u64 = 16 * 1024 * 1024 * 1024;
+const SMALL_TREE_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
 
 /// Factor by which the fitting average may differ from the previous one before the parameters change. Each change costs
 /// the whole deduplication once.
-const KEPT_UP_TO_FACTOR: u32 = 4;
+const RECHUNK_FACTOR: u32 = 4;
 
 /// Limits of the chunk size: even, in ascending order, and accepted by `fastcdc`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Raw", into = "Raw")]
-pub struct Params(Raw);
+#[serde(try_from = "RawChunkParams", into = "RawChunkParams")]
+pub struct ChunkParams(RawChunkParams);
 
 /// Unchecked parameters, as they are serialized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Raw {
+struct RawChunkParams {
     min: u32,
     avg: u32,
     max: u32,
@@ -41,52 +41,56 @@ struct Raw {
 #[error(
     "chunk sizes {min}, {avg}, {max} bytes are not usable: they must be even, grow, and end at {CHUNK_BYTES_MAX}"
 )]
-pub struct ParamsError {
+pub struct ChunkParamsError {
     min: u32,
     avg: u32,
     max: u32,
 }
 
-impl Params {
+impl ChunkParams {
     /// Parameters for small trees and for manifests: 16, 64 and 256 KiB.
-    pub const SMALL: Self = Self::of_average(AVERAGE_SMALLEST);
+    pub const SMALL: Self = Self::from_average(AVERAGE_BYTES_MIN);
 
-    const fn of_average(avg: u32) -> Self {
-        Self(Raw { min: avg / 4, avg, max: avg * 4 })
+    const fn from_average(avg: u32) -> Self {
+        Self(RawChunkParams { min: avg / 4, avg, max: avg * 4 })
     }
 
     /// Creates parameters with these sizes in bytes.
     ///
     /// # Errors
     /// `fastcdc` cannot use the sizes.
-    pub fn new(min: u32, avg: u32, max: u32) -> Result<Self, ParamsError> {
+    pub fn new(min: u32, avg: u32, max: u32) -> Result<Self, ChunkParamsError> {
         let even = [min, avg, max].iter().all(|size| size % 2 == 0);
         let usable = even
             && (64..=1024 * 1024).contains(&min)
-            && (256..=AVERAGE_LARGEST).contains(&avg)
+            && (256..=AVERAGE_BYTES_MAX).contains(&avg)
             && (1024..=CHUNK_BYTES_MAX as u32).contains(&max)
             && min < avg
             && avg < max;
-        usable.then_some(Self(Raw { min, avg, max })).ok_or(ParamsError { min, avg, max })
+        usable.then_some(Self(RawChunkParams { min, avg, max })).ok_or(ChunkParamsError {
+            min,
+            avg,
+            max,
+        })
     }
 
     /// Parameters for a tree of `bytes` without an earlier release.
     pub fn for_size(bytes: u64) -> Self {
-        let mut avg = AVERAGE_SMALLEST;
-        let mut fits = TREE_BYTES_AT_SMALLEST;
-        while bytes > fits && avg < AVERAGE_LARGEST {
+        let mut avg = AVERAGE_BYTES_MIN;
+        let mut fits = SMALL_TREE_BYTES_MAX;
+        while bytes > fits && avg < AVERAGE_BYTES_MAX {
             avg *= 2;
             fits = fits.saturating_mul(2);
         }
-        Self::of_average(avg)
+        Self::from_average(avg)
     }
 
     /// Parameters for a tree of `bytes` whose last release was cut by `previous`. They change only if the tree's size
     /// has changed a lot.
-    pub fn for_successor(previous: Self, bytes: u64) -> Self {
+    pub fn for_next_release(previous: Self, bytes: u64) -> Self {
         let fitting = Self::for_size(bytes);
         let (small, large) = (fitting.0.avg.min(previous.0.avg), fitting.0.avg.max(previous.0.avg));
-        if large / small > KEPT_UP_TO_FACTOR { fitting } else { previous }
+        if large / small > RECHUNK_FACTOR { fitting } else { previous }
     }
 
     /// Returns the bytes of the smallest chunk, except at the end of a file.
@@ -124,16 +128,16 @@ impl Params {
     }
 }
 
-impl TryFrom<Raw> for Params {
-    type Error = ParamsError;
+impl TryFrom<RawChunkParams> for ChunkParams {
+    type Error = ChunkParamsError;
 
-    fn try_from(raw: Raw) -> Result<Self, ParamsError> {
+    fn try_from(raw: RawChunkParams) -> Result<Self, ChunkParamsError> {
         Self::new(raw.min, raw.avg, raw.max)
     }
 }
 
-impl From<Params> for Raw {
-    fn from(params: Params) -> Self {
+impl From<ChunkParams> for RawChunkParams {
+    fn from(params: ChunkParams) -> Self {
         params.0
     }
 }
@@ -156,7 +160,7 @@ mod tests {
     }
 
     fn cuts(bytes: &[u8]) -> Vec<usize> {
-        Params::SMALL
+        ChunkParams::SMALL
             .cut(bytes)
             .scan(0, |at, c| {
                 *at += c.len();
@@ -167,7 +171,7 @@ mod tests {
 
     // If the boundaries moved, no release would deduplicate against those made by an older baton.
     #[test]
-    fn boundaries_are_the_same_for_ever() {
+    fn chunk_boundaries_never_change() {
         let known = [
             73457, 149_147, 231_478, 331_775, 398_410, 492_486, 561_860, 587_427, 655_451, 726_721,
             793_159, 947_682, 1_014_708, 1_048_576,
@@ -180,18 +184,18 @@ mod tests {
         let before = noise(4 * 1024 * 1024, 1);
         let mut after = before.clone();
         after.splice(1_000_000..1_000_000, *b"inserted");
-        let old: Vec<&[u8]> = Params::SMALL.cut(&before).collect();
-        let changed = Params::SMALL.cut(&after).filter(|chunk| !old.contains(chunk)).count();
+        let old: Vec<&[u8]> = ChunkParams::SMALL.cut(&before).collect();
+        let changed = ChunkParams::SMALL.cut(&after).filter(|chunk| !old.contains(chunk)).count();
         assert!((1..=3).contains(&changed), "{changed} chunks changed");
     }
 
     #[test]
-    fn a_window_of_the_largest_chunk_is_enough() {
+    fn buffer_of_the_maximum_chunk_size_gives_the_same_boundaries() {
         let bytes = noise(2 * 1024 * 1024, 3);
         let mut at = 0;
-        for chunk in Params::SMALL.cut(&bytes) {
-            let window = &bytes[at..bytes.len().min(at + Params::SMALL.max())];
-            assert_eq!(Params::SMALL.next_len(window), chunk.len());
+        for chunk in ChunkParams::SMALL.cut(&bytes) {
+            let window = &bytes[at..bytes.len().min(at + ChunkParams::SMALL.max())];
+            assert_eq!(ChunkParams::SMALL.next_len(window), chunk.len());
             at += chunk.len();
         }
         assert_eq!(at, bytes.len());
@@ -200,20 +204,23 @@ mod tests {
     #[test]
     fn large_trees_get_large_chunks() {
         const GIB: u64 = 1024 * 1024 * 1024;
-        assert_eq!(Params::for_size(0).avg(), 64 * 1024);
-        assert_eq!(Params::for_size(16 * GIB), Params::SMALL);
-        assert_eq!(Params::for_size(16 * GIB + 1).avg(), 128 * 1024);
-        assert_eq!(Params::for_size(u64::MAX).max(), CHUNK_BYTES_MAX);
-        assert_eq!(Params::for_successor(Params::SMALL, 40 * GIB), Params::SMALL);
-        assert_ne!(Params::for_successor(Params::SMALL, 400 * GIB), Params::SMALL);
+        assert_eq!(ChunkParams::for_size(0).avg(), 64 * 1024);
+        assert_eq!(ChunkParams::for_size(16 * GIB), ChunkParams::SMALL);
+        assert_eq!(ChunkParams::for_size(16 * GIB + 1).avg(), 128 * 1024);
+        assert_eq!(ChunkParams::for_size(u64::MAX).max(), CHUNK_BYTES_MAX);
+        assert_eq!(ChunkParams::for_next_release(ChunkParams::SMALL, 40 * GIB), ChunkParams::SMALL);
+        assert_ne!(
+            ChunkParams::for_next_release(ChunkParams::SMALL, 400 * GIB),
+            ChunkParams::SMALL
+        );
     }
 
     #[test]
     fn sizes_that_would_panic_are_refused() {
         for (min, avg, max) in [(0, 0, 0), (64, 64, 64), (65, 256, 1024), (64, 256, u32::MAX)] {
-            assert!(Params::new(min, avg, max).is_err(), "{min} {avg} {max}");
+            assert!(ChunkParams::new(min, avg, max).is_err(), "{min} {avg} {max}");
         }
-        assert_eq!(Params::new(16384, 65536, 262_144), Ok(Params::SMALL));
+        assert_eq!(ChunkParams::new(16384, 65536, 262_144), Ok(ChunkParams::SMALL));
     }
 
     proptest! {
@@ -221,11 +228,11 @@ mod tests {
         #[test]
         fn chunks_join_to_the_file_and_keep_their_bounds(len in 0usize..600_000, seed in 1u64..) {
             let bytes = noise(len, seed);
-            let chunks: Vec<&[u8]> = Params::SMALL.cut(&bytes).collect();
+            let chunks: Vec<&[u8]> = ChunkParams::SMALL.cut(&bytes).collect();
             prop_assert_eq!(&chunks.concat(), &bytes);
             for (i, chunk) in chunks.iter().enumerate() {
-                prop_assert!(chunk.len() <= Params::SMALL.max());
-                prop_assert!(i + 1 == chunks.len() || chunk.len() >= Params::SMALL.min());
+                prop_assert!(chunk.len() <= ChunkParams::SMALL.max());
+                prop_assert!(i + 1 == chunks.len() || chunk.len() >= ChunkParams::SMALL.min());
             }
         }
     }

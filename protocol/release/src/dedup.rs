@@ -71,7 +71,7 @@ pub fn offsets(chunks: &[ChunkRef]) -> impl Iterator<Item = (u64, ChunkRef)> {
 mod tests {
     use super::*;
     use crate::manifest::EntryKind;
-    use baton_mesh::chunker::Params;
+    use baton_mesh::chunker::ChunkParams;
     use proptest::prelude::*;
 
     /// Returns the chunk that stands for a letter. Later letters have longer chunks.
@@ -81,12 +81,13 @@ mod tests {
 
     fn manifest(files: &[String]) -> Manifest {
         let entry = |(i, text): (usize, &String)| {
-            let chunks: Vec<_> = text.bytes().map(|b| ChunkRef::of(&bytes_of(b))).collect();
+            let chunks: Vec<_> = text.bytes().map(|b| ChunkRef::from_bytes(&bytes_of(b))).collect();
             let size = chunks.iter().map(|chunk| u64::from(chunk.len)).sum();
             let path = format!("f{i}").parse().unwrap();
             ManifestEntry { path, kind: EntryKind::File { mode: 0o644, size, chunks } }
         };
-        Manifest::new(Params::SMALL, None, files.iter().enumerate().map(entry).collect()).unwrap()
+        Manifest::new(ChunkParams::SMALL, None, files.iter().enumerate().map(entry).collect())
+            .unwrap()
     }
 
     fn contents(files: &[String]) -> Vec<Vec<u8>> {

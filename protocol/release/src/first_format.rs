@@ -10,7 +10,7 @@ use crate::manifest::{ManifestEntry, Unverified};
 use baton_base::id::{Sequence, ServiceName, Version};
 use baton_base::time::UnixTime;
 use baton_mesh::chunk::ChunkRef;
-use baton_mesh::chunker::Params;
+use baton_mesh::chunker::ChunkParams;
 use baton_spec::service::{Drain, Readiness, Run, ServiceSpec};
 
 /// Header of a release in the first format.
@@ -45,7 +45,7 @@ impl From<FirstHeader> for Header {
 
 #[derive(Deserialize)]
 pub(crate) struct FirstManifest(
-    Params,
+    ChunkParams,
     Option<(FirstRun, Readiness, Drain)>,
     Vec<ManifestEntry<String>>,
 );

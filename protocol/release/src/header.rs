@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::build::BuildRecord;
 use crate::first_format::FirstHeader;
 use crate::origin::Origin;
-use baton_base::codec::or_first;
+use baton_base::codec::or_format_v1;
 use baton_base::codec::{self, DecodeError, Field};
 use baton_base::id::{Sequence, ServiceName, Version};
 use baton_base::limits::{
@@ -169,7 +169,7 @@ pub trait ReadHeader {
 
 impl ReadHeader for SignedHeader {
     fn header(&self) -> Result<Header, DecodeError> {
-        or_first::<FirstHeader, _>(codec::decode_raised(&self.bytes), &self.bytes)
+        or_format_v1::<FirstHeader, _>(codec::decode_with_min_level(&self.bytes), &self.bytes)
     }
 }
 

@@ -13,14 +13,14 @@ use crate::first_format::FirstManifest;
 use crate::header::Header;
 use crate::links;
 use baton_base::codec::Field;
-use baton_base::codec::or_first;
+use baton_base::codec::or_format_v1;
 use baton_base::codec::{self, DecodeError};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ChunkHash;
 use baton_base::limits::{CHUNK_BYTES_MAX, MANIFEST_BYTES_MAX, MANIFEST_PIECES_MAX};
 use baton_base::path::{PathError, SafePath};
 use baton_mesh::chunk::ChunkRef;
-use baton_mesh::chunker::Params;
+use baton_mesh::chunker::ChunkParams;
 use baton_mesh::swarm::CHUNKS_MAX;
 use baton_spec::service::{ServiceSpec, SpecError};
 use baton_spec::site::{Fault, RuleError, SiteRules};
@@ -179,7 +179,7 @@ pub enum ManifestError {
 /// Checked tree of a release, which may be written to a disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Manifest {
-    params: Params,
+    params: ChunkParams,
     service: Option<ServiceSpec>,
     entries: Vec<ManifestEntry>,
     /// Whether two paths differ only in case. Daemons before level 4 refuse that, so the mark keeps such a release from them.
@@ -192,7 +192,7 @@ pub struct Manifest {
 /// Decoded manifest. Nothing in it may be used before [`verify`](Self::verify).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unverified {
-    pub(crate) params: Params,
+    pub(crate) params: ChunkParams,
     pub(crate) service: Option<ServiceSpec>,
     pub(crate) entries: Vec<ManifestEntry<String>>,
     #[serde(with = "Field::<4>")]
@@ -205,7 +205,7 @@ impl Unverified {
     /// # Errors
     /// The bytes are not a manifest.
     pub fn decode(frame: &[u8]) -> Result<Self, ManifestError> {
-        Ok(or_first::<FirstManifest, _>(
+        Ok(or_format_v1::<FirstManifest, _>(
             codec::decode_with_limit::<Self, MANIFEST_BYTES_MAX>(frame),
             frame,
         )?)
@@ -234,7 +234,7 @@ impl Manifest {
     /// # Errors
     /// See [`ManifestError`].
     pub fn new(
-        params: Params,
+        params: ChunkParams,
         service: Option<ServiceSpec>,
         mut entries: Vec<ManifestEntry>,
     ) -> Result<Self, ManifestError> {
@@ -260,7 +260,7 @@ impl Manifest {
     }
 
     fn checked(
-        params: Params,
+        params: ChunkParams,
         service: Option<ServiceSpec>,
         entries: Vec<ManifestEntry>,
     ) -> Result<Self, ManifestError> {
@@ -280,7 +280,7 @@ impl Manifest {
     }
 
     /// Returns the chunking parameters.
-    pub fn params(&self) -> Params {
+    pub fn params(&self) -> ChunkParams {
         self.params
     }
 
@@ -338,10 +338,10 @@ impl Manifest {
     /// Cuts the frame of a manifest into the pieces in which it travels, and returns the range of each. Boundaries
     /// depend on the content, so that a small change affects few pieces.
     pub fn pieces(frame: &[u8]) -> Vec<(ChunkRef, Range<usize>)> {
-        let placed = Params::SMALL.cut(frame).scan(0, |end, piece| {
+        let placed = ChunkParams::SMALL.cut(frame).scan(0, |end, piece| {
             let start = *end;
             *end += piece.len();
-            Some((ChunkRef::of(piece), start..*end))
+            Some((ChunkRef::from_bytes(piece), start..*end))
         });
         placed.collect()
     }

@@ -105,13 +105,13 @@ mod tests {
 
     #[test]
     fn only_long_runs_of_new_chunks_travel_and_they_leave_three_quarters_of_a_disk_free() {
-        let cuts = Vec::from_iter((0..30).map(|it| (u64::from(it), ChunkRef::of(&[it]))));
+        let cuts = Vec::from_iter((0..30).map(|it| (u64::from(it), ChunkRef::from_bytes(&[it]))));
         let mut known = BTreeSet::from([cuts[11].1.hash]);
         assert_eq!(runs(&mut known, &cuts), [&cuts[12..]]);
         assert!(runs(&mut known, &cuts).is_empty());
 
         let (seed, service, chunks) =
-            (NodeId([1; 32]), "web".parse().unwrap(), vec![ChunkRef::of(&[0; 50_000])]);
+            (NodeId([1; 32]), "web".parse().unwrap(), vec![ChunkRef::from_bytes(&[0; 50_000])]);
         let portion = Portion { seed, service, base: None, file: 0, offset: 0, chunks };
         assert!(portion.fits(50_000, 400_000) && !portion.fits(50_001, 400_000));
     }

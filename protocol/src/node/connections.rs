@@ -11,7 +11,7 @@ use baton_base::id::NodeId;
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
 use baton_mesh::membership::{self, ConnectionCommand, ConnectionEvent};
-use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::{consensus, swarm};
 
 impl Node {
@@ -45,7 +45,7 @@ impl Node {
         self.outputs.push_back(Output::Connection(ConnectionCommand::HangUp { node, reason }));
     }
 
-    pub(super) fn take_proof(&mut self, now: Instant, from: NodeId, certificate: &Certificate) {
+    pub(super) fn take_proof(&mut self, now: Instant, from: NodeId, certificate: &NodeCertificate) {
         let fleet = self.replica.fleet();
         if self.removals.contains(from) {
             return self.hang_up(from, Denied::Removed.to_string());

@@ -1,14 +1,14 @@
 //! Inputs and outputs of a [`Node`](super::Node), and the requests of people.
 
 use crate::node::settings::Offer;
-use baton_base::disk::{Batch, Token};
+use baton_base::disk::{WriteBatch, WriteToken};
 use baton_base::id::{
     GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, NodeId, NodeName, PermitId, ReleaseId,
     RequestId, RolloutId, TaskName,
 };
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
-use baton_mesh::membership::{Address, ConnectionCommand, ConnectionEvent};
+use baton_mesh::membership::{ConnectionCommand, ConnectionEvent, NodeAddress};
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::{TransferCommand, TransferEvent};
 use baton_mesh::trust::certificate::{ServerRights, SignedGrant};
@@ -60,7 +60,7 @@ pub enum Input {
     /// A chunk was received or sent, or could not be.
     Transfer(TransferEvent),
     /// A batch of writes is synced to disk.
-    Persisted(Token),
+    Persisted(WriteToken),
     /// The store reports a result.
     Store(StoreEvent),
     /// The runtime reports an event of a group's service.
@@ -90,7 +90,7 @@ pub enum Input {
     /// Result of the visit of a real site.
     SiteVisited(GroupName, SiteVisit),
     /// This machine has other addresses now.
-    Addresses(Vec<Address>),
+    Addresses(Vec<NodeAddress>),
     /// The runtime has looked for another daemon with the key of this node.
     TwinSought {
         /// Whether one has answered.
@@ -121,7 +121,7 @@ pub enum Output {
     /// Start or stop an upload.
     Transfer(TransferCommand),
     /// Make these writes durable, all or none and in order. Answered by `Persisted`.
-    Persist(Batch),
+    Persist(WriteBatch),
     /// Run a command of the store. Commands for one release run in order.
     Store(StoreCommand),
     /// Run an action in the runtime of a group's service.
@@ -141,7 +141,7 @@ pub enum Output {
     /// Visit of a real site to make. Answered by `SiteVisited`.
     VisitSite(GroupName, SiteOrder),
     /// Find out whether a daemon with the key of this node answers at one of these addresses. Answered by `TwinSought`.
-    SeekTwin(Vec<Address>),
+    SeekTwin(Vec<NodeAddress>),
     /// End this daemon, and start another one.
     Restart,
     /// Answer a request of a person.

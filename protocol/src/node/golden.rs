@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use baton_base::codec;
-use baton_base::disk::Key;
+use baton_base::disk::DiskKey;
 use baton_base::id::{Incarnation, LogIndex, NodeId, PermitId, ReleaseId};
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_mesh::trust::key::SecretKey;
 use baton_rollout::agent::journal::{Journal, JournalStep};
 
-fn address_book() -> BTreeMap<NodeId, Vec<Address>> {
+fn address_book() -> BTreeMap<NodeId, Vec<NodeAddress>> {
     let node = NodeId(SecretKey::from_seed([1; 32]).public());
     [(node, vec!["10.0.0.1:4001".parse().unwrap(), "n2.example:4001".parse().unwrap()])].into()
 }
@@ -22,15 +22,15 @@ fn what_a_node_keeps_has_its_form() {
         codec::encode(&Journal { installed: Some(ReleaseId([7; 32])), step, ..Journal::default() })
     };
     let values = [
-        ("key HardState", codec::encode(&Key::HardState)),
-        ("key Snapshot", codec::encode(&Key::Snapshot)),
-        ("key Entry", codec::encode(&Key::Entry(LogIndex(300)))),
-        ("key Voter", codec::encode(&Key::Voter)),
-        ("key Fleet", codec::encode(&Key::Fleet)),
-        ("key Journal", codec::encode(&Key::Journal(group))),
-        ("key Incarnation", codec::encode(&Key::Incarnation)),
-        ("key AddressBook", codec::encode(&Key::AddressBook)),
-        ("key Maintenance", codec::encode(&Key::Maintenance)),
+        ("key HardState", codec::encode(&DiskKey::HardState)),
+        ("key Snapshot", codec::encode(&DiskKey::Snapshot)),
+        ("key Entry", codec::encode(&DiskKey::Entry(LogIndex(300)))),
+        ("key Voter", codec::encode(&DiskKey::Voter)),
+        ("key Fleet", codec::encode(&DiskKey::Fleet)),
+        ("key Journal", codec::encode(&DiskKey::Journal(group))),
+        ("key Incarnation", codec::encode(&DiskKey::Incarnation)),
+        ("key AddressBook", codec::encode(&DiskKey::AddressBook)),
+        ("key Maintenance", codec::encode(&DiskKey::Maintenance)),
         ("Maintenance", codec::encode(&Some(begun))),
         ("Journal", journal(JournalStep::Begun(begun))),
         ("Journal, asking", journal(JournalStep::Asked(begun, Incarnation(300)))),

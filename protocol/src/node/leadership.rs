@@ -11,7 +11,7 @@ use baton_base::id::{GroupName, NodeId, PermitId, Round, Term};
 use baton_base::machine::Machine as _;
 use baton_base::time::{Instant, UnixTime};
 use baton_mesh::consensus::VoterRole;
-use baton_mesh::gossip::{self, Head};
+use baton_mesh::gossip::{self, LogHead};
 use baton_mesh::membership;
 use baton_rollout::agent;
 use baton_rollout::agent::balancer::TrafficUpdate;
@@ -68,7 +68,7 @@ impl Node {
             VoterRole::Leader { term } => term,
             _ => self.leader_term,
         };
-        let head = Head { index: self.fleet().applied(), term, leader: self.leader };
+        let head = LogHead { index: self.fleet().applied(), term, leader: self.leader };
         self.gossip.handle(now, gossip::Input::Head(head));
     }
 
@@ -87,7 +87,7 @@ impl Node {
 
     /// Learns the leader from a neighbor. Some neighbors name an old leader long after it has changed, so only a
     /// newer term counts, unless this node knows no leader.
-    pub(super) fn hear_of_leader(&mut self, now: Instant, from: NodeId, head: Head) {
+    pub(super) fn hear_of_leader(&mut self, now: Instant, from: NodeId, head: LogHead) {
         let news = head.term > self.leader_term || self.leader.is_none();
         if !self.follows(from) || head.leader.is_none() || !news {
             return;

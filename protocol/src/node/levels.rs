@@ -112,7 +112,7 @@ impl Node {
         signed: &SignedCommand,
         command: &Command,
     ) -> Result<(), String> {
-        let (fleet, level) = (self.fleet(), Level::of_frame(&signed.bytes));
+        let (fleet, level) = (self.fleet(), Level::for_frame(&signed.bytes));
         fleet.check_level(level, command).map_err(|refusal| refusal.to_string())?;
         if command.new_level().is_some_and(|new| new > level.max(fleet.level())) {
             return Err("the leader does not understand that level".to_owned());

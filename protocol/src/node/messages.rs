@@ -24,7 +24,7 @@ use baton_rollout::agent;
 impl Node {
     pub(super) fn send(&mut self, to: NodeId, message: &Message) {
         let frame = codec::encode(message);
-        if self.levels.is_below(to, Level::of_frame(&frame)) {
+        if self.levels.is_below(to, Level::for_frame(&frame)) {
             return self.hang_up(to, "its baton is too old for what it must be told".to_owned());
         }
         self.outputs.push_back(Output::Send { to, frame });
@@ -47,7 +47,7 @@ impl Node {
                 self.take_application(now, from, candidate);
             }
             (Some(SessionTrust::Member), message) => {
-                self.membership.handle(now, membership::Input::Heard { node: from });
+                self.membership.handle(now, membership::Input::FrameReceived { node: from });
                 self.take_message(now, from, message);
             }
             // Other messages are ignored until the peer has shown its proof and is in this node's roster.
@@ -75,7 +75,7 @@ impl Node {
                 // Former voters may be the only fellows that a replaced voter still knows, so they dismiss it, too.
                 let is_dismissed = self.dismiss_former_voter(from, message.from);
                 if let Some(answer) =
-                    self.farewell.as_mut().and_then(|it| it.answer(from, &message))
+                    self.farewell.as_mut().and_then(|it| it.respond(from, &message))
                 {
                     self.send(from, &Message::Voter(answer));
                 } else if !is_dismissed {

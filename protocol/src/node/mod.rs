@@ -58,7 +58,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::replica::{self, Replica};
 use baton_base::assertion;
 use baton_base::codec;
-use baton_base::disk::{Batch, Token, Write};
+use baton_base::disk::{Write, WriteBatch, WriteToken};
 use baton_base::id::{GroupName, Incarnation, LogIndex, NodeId, Term, VoterId};
 use baton_base::machine::Machine;
 use baton_base::rng::Rng;
@@ -99,8 +99,8 @@ const ROUNDS_MAX: usize = 10_000;
 /// Machine that must be told when a batch is synced.
 #[derive(Clone, Copy, Debug)]
 enum Owner {
-    Agent(Token),
-    Voter(VoterId, Token),
+    Agent(WriteToken),
+    Voter(VoterId, WriteToken),
     /// The daemon starts again.
     Restart,
     Nobody,
@@ -122,7 +122,7 @@ pub struct Node {
     /// Voter that has failed, and must not be started again in this incarnation.
     failed_voter: Option<VoterId>,
     /// Last voter of this node that the log has removed.
-    farewell: Option<consensus::Farewell>,
+    farewell: Option<consensus::RemovedVoter>,
     coordinator: Option<Coordinator>,
     requests: Requests,
     leader: Option<NodeId>,
@@ -142,8 +142,8 @@ pub struct Node {
     entries_from: Option<NodeId>,
     /// Last takeover of the mesh by one server.
     takeover: Option<SignedTakeover>,
-    tokens: BTreeMap<Token, Owner>,
-    last_token: Token,
+    tokens: BTreeMap<WriteToken, Owner>,
+    last_token: WriteToken,
     kept_entries: BTreeSet<LogIndex>,
     incarnation: Incarnation,
     /// Writes that are added to the first batch of any machine. They hold the incarnation.
@@ -227,13 +227,13 @@ impl Node {
 
     fn persist(&mut self, owner: Owner, mut writes: Vec<Write>) {
         writes.append(&mut self.first_writes);
-        self.last_token = Token(self.last_token.0 + 1);
+        self.last_token = WriteToken(self.last_token.0 + 1);
         let token = self.last_token;
         self.tokens.insert(token, owner);
-        self.outputs.push_back(Output::Persist(Batch { token, writes }));
+        self.outputs.push_back(Output::Persist(WriteBatch { token, writes }));
     }
 
-    fn persisted(&mut self, now: Instant, token: Token) {
+    fn persisted(&mut self, now: Instant, token: WriteToken) {
         if !self.incarnation_kept {
             self.incarnation_kept = true; // the first batch holds it, and batches are confirmed in order
             self.registration.again_at = now;
@@ -342,12 +342,12 @@ impl Machine for Node {
 
     fn handle(&mut self, now: Instant, input: Input) {
         let is_timeout = matches!(input, Input::Timeout);
-        let is_settled = codec::as_of(self.config.level, || {
+        let is_settled = codec::with_readable_level(self.config.level, || {
             self.take(now, input);
             self.wake(now);
             (0..ROUNDS_MAX).any(|_| !self.route(now))
         });
-        assertion::holds(is_settled, || "outputs go round in circles".to_owned());
+        assertion::invariant(is_settled, || "outputs go round in circles".to_owned());
         if assertion::ENABLED && is_timeout {
             self.check();
         }
@@ -374,10 +374,10 @@ impl Machine for Node {
 
     fn check(&self) {
         let leads = matches!(self.role, VoterRole::Leader { .. });
-        assertion::holds(leads == self.coordinator.is_some(), || {
+        assertion::invariant(leads == self.coordinator.is_some(), || {
             format!("a node has a coordinator or leads, and not both: {:?}", self.role)
         });
-        assertion::holds(!leads || self.voter.is_some(), || {
+        assertion::invariant(!leads || self.voter.is_some(), || {
             "a node leads without a vote".to_owned()
         });
         self.membership.check();

@@ -45,7 +45,7 @@ impl Node {
             Ok(command) => command,
             Err(failure) => return self.outputs.push_back(Output::Answer(id, Err(failure))),
         };
-        let needed = Level::of_frame(&codec::encode(&command));
+        let needed = Level::for_frame(&codec::encode(&command));
         if let Err(refusal) = self.fleet().check_level(needed, &command)
             && command.new_level().is_none()
             && !mutant::active(Mutant::NewFormTooEarly)
@@ -125,7 +125,7 @@ impl Node {
             Operation::SetLines(order) => Command::Settings(SettingsCommand::Lines(order)),
             Operation::ReportParity(report) => Command::Settings(SettingsCommand::Parity(report)),
             Operation::Register { header } => {
-                let (needed, present) = (Level::of_frame(&header.bytes), self.fleet().level());
+                let (needed, present) = (Level::for_frame(&header.bytes), self.fleet().level());
                 if needed > present {
                     return Err(self.below_level(&Refusal::NeedsLevel { needed, present }));
                 }

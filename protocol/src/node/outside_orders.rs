@@ -72,7 +72,8 @@ impl Node {
     }
 
     fn draft(&self, random: u64, command: Command) -> Result<Vec<u8>, Failure> {
-        let allowed = self.fleet().check_level(Level::of_frame(&codec::encode(&command)), &command);
+        let allowed =
+            self.fleet().check_level(Level::for_frame(&codec::encode(&command)), &command);
         allowed.map_err(|refusal| Failure::Refused(refusal.to_string()))?;
         Ok(codec::encode(&Statement {
             mesh: self.config.mesh,

@@ -3,7 +3,7 @@
 use crate::node::{Node, Owner};
 use crate::wire::Message;
 use baton_base::collect::CollectTree as _;
-use baton_base::disk::{Key, Write};
+use baton_base::disk::{DiskKey, Write};
 use baton_base::id::{LogIndex, NodeId, VoterId};
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
@@ -22,7 +22,7 @@ impl Node {
             // about the voter, so the voter must not be stopped.
             let told = |voter: &Voter| self.fleet().applied().0 >= voter.id().0;
             if self.voter.as_ref().is_some_and(told) {
-                self.farewell = self.voter.take().map(Voter::farewell);
+                self.farewell = self.voter.take().map(Voter::into_removed);
                 self.retire(now);
             }
             return;
@@ -76,16 +76,17 @@ impl Node {
 
     /// Returns the writes that delete everything that a voter has left on this disk.
     pub(super) fn writes_without_log(&mut self) -> Vec<Write> {
-        let entries = core::mem::take(&mut self.kept_entries).into_iter().map(Key::Entry);
-        let gone = [Key::Voter, Key::HardState, Key::Snapshot].into_iter().chain(entries);
+        let entries = core::mem::take(&mut self.kept_entries).into_iter().map(DiskKey::Entry);
+        let gone =
+            [DiskKey::Voter, DiskKey::HardState, DiskKey::Snapshot].into_iter().chain(entries);
         gone.map(|key| (key, None)).collect()
     }
 
     pub(super) fn track_entries(&mut self, writes: &[Write]) {
         for (key, value) in writes {
             match (key, value) {
-                (Key::Entry(index), Some(_)) => self.kept_entries.insert(*index),
-                (Key::Entry(index), None) => self.kept_entries.remove(index),
+                (DiskKey::Entry(index), Some(_)) => self.kept_entries.insert(*index),
+                (DiskKey::Entry(index), None) => self.kept_entries.remove(index),
                 _ => false,
             };
         }
@@ -104,7 +105,7 @@ impl Node {
         let mut known: std::collections::BTreeMap<_, _> = allotted.collect_map();
         known.extend(fleet.voters().all());
         if let Some(voter) = &mut self.voter {
-            voter.handle(now, consensus::Input::Introduce(known));
+            voter.handle(now, consensus::Input::VoterAddresses(known));
         }
     }
 

@@ -12,7 +12,7 @@ use baton_base::level::Level;
 use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
-use baton_mesh::swarm::{self, Bitmap, ObjectId, Part, Want};
+use baton_mesh::swarm::{self, Bitmap, ObjectId, ReleasePart, WantedObject};
 use baton_release::portion::{Portion, PortionCommand, PortionEvent, QUOTA_BYTES, SignedPortion};
 use baton_rollout::agent::releases::StoreCommand;
 
@@ -121,7 +121,7 @@ impl Node {
     }
 
     fn carry(&mut self, now: Instant, id: ReleaseId, portion: Portion) {
-        let object = ObjectId { release: id, part: Part::Content };
+        let object = ObjectId { release: id, part: ReleasePart::Content };
         let Some(held) = self.portions.0.get_mut(&portion.service) else { return };
         held.carried.push_back(object);
         if held.carried.len() > CARRIED_MAX
@@ -132,7 +132,8 @@ impl Node {
         let (origin, count) =
             (portion.seed == self.config.node, u32::try_from(portion.chunks.len()).unwrap_or(0));
         let have = if origin { Bitmap::full(count) } else { Bitmap::empty(count) };
-        let want = Want { object, chunks: portion.chunks.into(), have, origin, priority: 0 };
+        let want =
+            WantedObject { object, chunks: portion.chunks.into(), have, origin, priority: 0 };
         self.swarm.handle(now, swarm::Input::Want(want));
     }
 

@@ -38,7 +38,7 @@ impl Node {
         if let Some(Outsider { signature, .. }) = outsider {
             signed.by_operator = Some(signature);
         }
-        if self.levels.is_below(leader, Level::of_frame(&signed.bytes)) {
+        if self.levels.is_below(leader, Level::for_frame(&signed.bytes)) {
             let obstacle = format!("{} needs the upgrade first", self.fleet().called(leader));
             return self.not_taken(now, request, obstacle);
         }

@@ -9,7 +9,7 @@ use baton_base::level::Level;
 use baton_base::machine::Machine as _;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
-use baton_mesh::swarm::{ObjectId, Part};
+use baton_mesh::swarm::{ObjectId, ReleasePart};
 use baton_rollout::agent;
 use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::fleet::command::Command;
@@ -179,7 +179,7 @@ impl Node {
         self.registration.progress_at = now.after(REPEAT_EVERY);
         let fetching: Vec<_> = self.agent.library().fetching().collect();
         for release in fetching {
-            let object = ObjectId { release, part: Part::Content };
+            let object = ObjectId { release, part: ReleasePart::Content };
             let Some(progress) = self.swarm.progress(object) else { continue };
             let share = progress.bytes_have.saturating_mul(1000);
             let share = share.checked_div(progress.bytes_total).unwrap_or(1000);

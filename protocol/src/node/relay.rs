@@ -102,7 +102,7 @@ impl Relay {
 impl Node {
     /// Sends new entries as the leader: to all followers in a small mesh, and to the neighbors in a large one.
     pub(super) fn spread_entries(&mut self, first: LogIndex, entries: Vec<CommittedEntry>) {
-        let (receivers, message): (Vec<_>, _) = if self.swarm.is_large() {
+        let (receivers, message): (Vec<_>, _) = if self.swarm.is_large_mesh() {
             let batch = SignedBatch::sign(&self.config.key, self.config.mesh, first, &entries);
             self.relay.keep(first, entries.len(), batch.clone());
             (self.swarm.neighbors().collect(), Message::Batches(vec![batch]))
@@ -127,7 +127,7 @@ impl Node {
             return;
         }
         let has_relays =
-            self.swarm.is_large() && self.swarm.neighbors().any(|it| !self.is_voter(it));
+            self.swarm.is_large_mesh() && self.swarm.neighbors().any(|it| !self.is_voter(it));
         let is_awaiting = self.relay.asked.is_some_and(|(_, until)| now < until);
         match (self.is_voter(node), has_relays) {
             (true, false) => self.replica.handle(now, replica::Input::Ahead(node, index)),

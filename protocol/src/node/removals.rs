@@ -11,7 +11,7 @@ use crate::node::sessions::Denied;
 use crate::node::{Node, Owner};
 use crate::wire::Message;
 use baton_base::codec;
-use baton_base::disk::Key;
+use baton_base::disk::DiskKey;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::time::Instant;
@@ -90,7 +90,7 @@ impl Node {
         let (fleet, operator) = (self.fleet(), operator.as_ref());
         let command = &statement.command;
         let is_allowed = statement.mesh == self.config.mesh
-            && fleet.check_level(Level::of_frame(&signed.bytes), command).is_ok()
+            && fleet.check_level(Level::for_frame(&signed.bytes), command).is_ok()
             && !fleet.has_refused(signed)
             && fleet.check_author(self.wall_clock, statement.by, operator, command).is_ok()
             && !self.removals.contains(statement.by);
@@ -151,7 +151,7 @@ impl Node {
 
     fn keep_removals(&mut self) {
         let value = codec::encode(&self.removals.orders);
-        self.persist(Owner::Nobody, vec![(Key::Removals, Some(value.into()))]);
+        self.persist(Owner::Nobody, vec![(DiskKey::Removals, Some(value.into()))]);
     }
 
     /// Returns whether this node may cut off `node` before the log has removed it. A voter is replaced first, by the leader. Only if

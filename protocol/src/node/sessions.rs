@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use baton_base::id::{MeshId, NodeId};
 use baton_base::limits::NODES_MAX;
-use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::chain;
 use baton_mesh::trust::token::KnownVoters;
 use baton_rollout::fleet::Fleet;
@@ -20,7 +20,7 @@ pub enum SessionTrust {
     /// Node that has not shown its proof of membership.
     Unproven,
     /// Node with a valid proof that is not in the roster of this node.
-    Candidate(Certificate),
+    Candidate(NodeCertificate),
     /// Member of the mesh.
     Member,
 }
@@ -89,7 +89,7 @@ impl Sessions {
         fleet: &Fleet,
         vouched: bool,
         node: NodeId,
-        certificate: &Certificate,
+        certificate: &NodeCertificate,
     ) -> Result<SessionTrust, Denied> {
         // The log admitted the member with exactly this certificate, so its signatures need no second check.
         let admitted = fleet.members().get(&node).is_some_and(|it| it.certificate == *certificate);

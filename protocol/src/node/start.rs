@@ -18,7 +18,7 @@ use crate::node::{Node, Owner};
 use crate::replica::Replica;
 use crate::state::ReplicatedState;
 use baton_base::codec;
-use baton_base::disk::{Key, Value};
+use baton_base::disk::{DiskKey, DiskValue};
 use baton_base::id::{
     BootId, GateName, GroupName, Incarnation, LogIndex, MeshId, MeshName, NodeId, NodeName, Term,
     VoterId, ZoneName,
@@ -31,9 +31,9 @@ use baton_base::rng::Rng;
 use baton_base::time::{Instant, UnixTime};
 use baton_mesh::consensus::{self, TakeoverStart, Voter, VoterRole};
 use baton_mesh::gossip::Gossip;
-use baton_mesh::membership::{self, Address, Membership};
+use baton_mesh::membership::{self, Membership, NodeAddress};
 use baton_mesh::swarm::{self, Swarm};
-use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::credential::Signer;
 use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::takeover::SignedTakeover;
@@ -62,7 +62,7 @@ pub struct NodeConfig {
     /// Mesh that the node belongs to.
     pub mesh: MeshId,
     /// Proof of membership.
-    pub certificate: Certificate,
+    pub certificate: NodeCertificate,
     /// Present boot of the machine.
     pub boot: BootId,
     /// Highest level that the node understands. Only the simulator has nodes below [`Level::HIGHEST`].
@@ -74,11 +74,11 @@ pub struct NodeConfig {
     /// Failure domain of the node.
     pub zone: Option<ZoneName>,
     /// Addresses for other nodes.
-    pub addresses: Vec<Address>,
+    pub addresses: Vec<NodeAddress>,
     /// Voters that the token names. While the node's own state is older than the token, it believes only these.
     pub voters: KnownVoters,
     /// Addresses at which the mesh may be found, from the token and the configuration.
-    pub bootstrap: Vec<Address>,
+    pub bootstrap: Vec<NodeAddress>,
     /// Groups whose services the node runs, with their ports.
     pub groups: BTreeMap<GroupName, Ports>,
     /// Groups behind the balancer that the node watches.
@@ -97,7 +97,7 @@ pub struct NodeConfig {
     /// [`LOG_TAIL_ENTRIES`].
     pub log_tail: usize,
     /// Interval at which neighbors are told of new chunks.
-    pub pace: swarm::Pace,
+    pub pace: swarm::AnnounceTiming,
     /// Limits of the rate of chunks.
     pub bandwidth: swarm::Bandwidth,
 }
@@ -137,7 +137,7 @@ impl Node {
         let mut node = Self::assemble(config, now, StoredNode::default());
         node.wall_clock = wall_clock;
         let command = Some(node.founding_command(name));
-        node.voter = Some(Voter::found(settings, FIRST_VOTER, node.config.node, now, command)?);
+        node.voter = Some(Voter::bootstrap(settings, FIRST_VOTER, node.config.node, now, command)?);
         // The incarnation must reach the disk in the same batch as the voter. A disk with only one of them would
         // neither be empty, to found the mesh again, nor complete, to continue.
         node.collect_voter(now);
@@ -152,7 +152,7 @@ impl Node {
         config: NodeConfig,
         (now, wall_clock): (Instant, UnixTime),
         name: MeshName,
-        disk: &BTreeMap<Key, Value>,
+        disk: &BTreeMap<DiskKey, DiskValue>,
         inherited: &Fleet,
     ) -> Result<Self, StartError> {
         let settings = consensus::VoterConfig::with_tail(config.seed, config.log_tail);
@@ -160,7 +160,8 @@ impl Node {
         node.wall_clock = wall_clock;
         let (at, command) = (inherited.applied().next(), node.founding_command(name));
         let (voter, term, with) = (VoterId(at.0), Term(1), Vec::new());
-        let start = TakeoverStart { voter, node: node.config.node, at, term, command, with };
+        let start =
+            TakeoverStart { voter, node: node.config.node, at, term, command, extra_writes: with };
         let state = |voters: &_| codec::encode(&inherited.continued_at(at, voters));
         node.voter = Some(Voter::take_over(settings, start, now, state)?);
         node.collect_voter(now);
@@ -183,9 +184,9 @@ impl Node {
         config: NodeConfig,
         now: Instant,
         wall_clock: UnixTime,
-        disk: &BTreeMap<Key, Value>,
+        disk: &BTreeMap<DiskKey, DiskValue>,
     ) -> Result<Self, StartError> {
-        codec::as_of(config.level, || {
+        codec::with_readable_level(config.level, || {
             Self::go_on(config, now, wall_clock, disk, StoredNode::read(disk)?)
         })
     }
@@ -199,7 +200,7 @@ impl Node {
         config: NodeConfig,
         now: Instant,
         wall_clock: UnixTime,
-        disk: &BTreeMap<Key, Value>,
+        disk: &BTreeMap<DiskKey, DiskValue>,
         state: Arc<ReplicatedState>,
     ) -> Result<Self, StartError> {
         Self::go_on(config, now, wall_clock, disk, StoredNode { state, ..StoredNode::read(disk)? })
@@ -209,9 +210,9 @@ impl Node {
     ///
     /// # Errors
     /// The disk has a value that this version cannot read.
-    pub fn check_disk(disk: &BTreeMap<Key, Value>) -> Result<(), StartError> {
+    pub fn check_disk(disk: &BTreeMap<DiskKey, DiskValue>) -> Result<(), StartError> {
         StoredNode::read(disk)?;
-        if disk.contains_key(&Key::Voter) {
+        if disk.contains_key(&DiskKey::Voter) {
             Voter::restore(
                 consensus::VoterConfig::with_tail(0, LOG_TAIL_ENTRIES),
                 Instant::ZERO,
@@ -225,11 +226,11 @@ impl Node {
         config: NodeConfig,
         now: Instant,
         wall_clock: UnixTime,
-        disk: &BTreeMap<Key, Value>,
+        disk: &BTreeMap<DiskKey, DiskValue>,
         stored: StoredNode,
     ) -> Result<Self, StartError> {
         let mut node = Self::assemble(config, now, stored);
-        if disk.contains_key(&Key::Voter) {
+        if disk.contains_key(&DiskKey::Voter) {
             let settings =
                 consensus::VoterConfig::with_tail(node.config.seed, node.config.log_tail);
             node.voter = Some(Voter::restore(settings, now, disk)?);
@@ -247,16 +248,16 @@ impl Node {
         let incarnation = if old { stored.incarnation } else { next };
         let mut membership = Membership::new(config.node, rng.next_u64());
         if let Some(book) = stored.address_book {
-            membership.handle(now, membership::Input::Remembered(book));
+            membership.handle(now, membership::Input::RestoreAddressBook(book));
         }
         membership.handle(now, membership::Input::Bootstrap(config.bootstrap.clone()));
         let swarm = Swarm::new(swarm::SwarmConfig {
             zone: swarm_zone(config.zone.as_ref()),
             seed: rng.next_u64(),
-            pace: config.pace,
+            announce_timing: config.pace,
             bandwidth: config.bandwidth,
         });
-        let write = (Key::Incarnation, Some(codec::encode(&incarnation).into()));
+        let write = (DiskKey::Incarnation, Some(codec::encode(&incarnation).into()));
         Self {
             sessions: Sessions::default(),
             levels: Levels::default(),
@@ -280,7 +281,7 @@ impl Node {
             farewell: None,
             coordinator: None,
             // Above every number of earlier incarnations, so that no old answer is taken for a new one.
-            requests: Requests::new(incarnation.earlier().0),
+            requests: Requests::new(incarnation.without_random_part().0),
             leader: None,
             leader_term: Term(0),
             leader_heard: now,
@@ -297,7 +298,7 @@ impl Node {
             settings: LocalSettings::default(),
             pending_updates: PendingUpdates::all(),
             tokens: BTreeMap::new(),
-            last_token: baton_base::disk::Token::default(),
+            last_token: baton_base::disk::WriteToken::default(),
             outputs: std::collections::VecDeque::new(),
             kept_entries: stored.entries,
             incarnation,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::node::removals::Orders;
 use crate::state::ReplicatedState;
 use baton_base::codec::{self, DecodeError};
-use baton_base::disk::{Key, Value};
+use baton_base::disk::{DiskKey, DiskValue};
 use baton_base::id::{GroupName, Incarnation, LogIndex, PermitId};
 use baton_mesh::consensus::RestoreError;
 use baton_mesh::trust::takeover::SignedTakeover;
@@ -20,7 +20,7 @@ pub enum StartError {
     #[error("the state on disk cannot be read ({key:?}): {error}")]
     Value {
         /// Key of the value.
-        key: Key,
+        key: DiskKey,
         /// Error of the decoder.
         error: DecodeError,
     },
@@ -43,32 +43,34 @@ pub(super) struct StoredNode {
 }
 
 impl StoredNode {
-    pub(super) fn read(disk: &BTreeMap<Key, Value>) -> Result<Self, StartError> {
+    pub(super) fn read(disk: &BTreeMap<DiskKey, DiskValue>) -> Result<Self, StartError> {
         let mut stored = Self::default();
         for (key, bytes) in disk {
             let unreadable = |error| StartError::Value { key: key.clone(), error };
             match key {
-                Key::Incarnation => {
+                DiskKey::Incarnation => {
                     stored.incarnation = codec::decode(bytes).map_err(unreadable)?;
                 }
-                Key::Fleet => {
+                DiskKey::Fleet => {
                     let fleet: Fleet = codec::decode_large(bytes).map_err(unreadable)?;
                     stored.state = Arc::new(fleet.into());
                 }
-                Key::Journal(group) => {
+                DiskKey::Journal(group) => {
                     let journal = codec::decode(bytes).map_err(unreadable)?;
                     stored.journals.insert(group.clone(), journal);
                 }
-                Key::Maintenance => {
+                DiskKey::Maintenance => {
                     stored.maintenance = codec::decode(bytes).map_err(unreadable)?;
                 }
-                Key::AddressBook => stored.address_book = Some(bytes.to_vec()),
-                Key::Entry(index) => {
+                DiskKey::AddressBook => stored.address_book = Some(bytes.to_vec()),
+                DiskKey::Entry(index) => {
                     stored.entries.insert(*index);
                 }
-                Key::Removals => stored.removals = codec::decode(bytes).map_err(unreadable)?,
-                Key::Takeover => stored.takeover = Some(codec::decode(bytes).map_err(unreadable)?),
-                Key::HardState | Key::Snapshot | Key::Voter => {}
+                DiskKey::Removals => stored.removals = codec::decode(bytes).map_err(unreadable)?,
+                DiskKey::Takeover => {
+                    stored.takeover = Some(codec::decode(bytes).map_err(unreadable)?)
+                }
+                DiskKey::HardState | DiskKey::Snapshot | DiskKey::Voter => {}
             }
         }
         Ok(stored)

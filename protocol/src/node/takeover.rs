@@ -8,7 +8,7 @@ use crate::node::{Node, Owner};
 use crate::replica;
 use crate::wire::Message;
 use baton_base::codec;
-use baton_base::disk::Key;
+use baton_base::disk::DiskKey;
 use baton_base::id::{LogIndex, NodeId, RequestId, Term, VoterId};
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
@@ -74,7 +74,7 @@ impl Node {
         let settings = VoterConfig::with_tail(self.rng.next_u64(), self.config.log_tail);
         // In one batch, a crash leaves either the old log or the new one.
         let mut writes = self.writes_without_log();
-        writes.push((Key::Takeover, Some(codec::encode(signed).into())));
+        writes.push((DiskKey::Takeover, Some(codec::encode(signed).into())));
         let start = TakeoverStart {
             voter: VoterId(takeover.at.0),
             node: self.config.node,
@@ -82,7 +82,7 @@ impl Node {
             // Above every term that the lost voters or an earlier takeover can have used.
             term: Term(takeover.at.0),
             command: codec::encode(&command),
-            with: writes,
+            extra_writes: writes,
         };
         let fleet = self.replica.fleet();
         Voter::take_over(settings, start, now, |voters| {
@@ -171,7 +171,7 @@ impl Node {
 
     fn keep_takeover(&mut self, signed: SignedTakeover) {
         let value = codec::encode(&signed);
-        self.persist(Owner::Nobody, vec![(Key::Takeover, Some(value.into()))]);
+        self.persist(Owner::Nobody, vec![(DiskKey::Takeover, Some(value.into()))]);
         self.takeover = Some(signed);
     }
 
@@ -204,7 +204,7 @@ impl Node {
         let Some(signed) = self.takeover.clone() else { return };
         // Until the own log is on disk, a crash would leave a mesh that believes nobody.
         let is_own = self.config.voters.nodes == [self.config.node];
-        if !is_own || self.fleet().voters().elects(self.config.node) && self.leader.is_some() {
+        if !is_own || self.fleet().voters().has_vote(self.config.node) && self.leader.is_some() {
             self.send(to, &Message::Takeover(signed));
         }
     }

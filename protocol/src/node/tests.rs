@@ -13,10 +13,12 @@ use baton_base::limits::LOG_TAIL_ENTRIES;
 use baton_base::machine::Machine as _;
 use baton_base::time::{Instant, UnixTime};
 use baton_mesh::membership::ConnectionEvent;
-use baton_mesh::swarm::{Bandwidth, Pace};
-use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::swarm::{AnnounceTiming, Bandwidth};
+use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
+use baton_mesh::trust::token::{
+    JoinToken, KnownVoters, MeshContacts, TokenTerms, founder_certificate,
+};
 use baton_rollout::fleet::command::Command;
 use baton_rollout::fleet::group::Ports;
 
@@ -26,7 +28,7 @@ mod lost_servers;
 
 const TODAY: UnixTime = UnixTime(1_800_000_000);
 
-fn config(key: SecretKey, mesh: MeshId, certificate: Certificate, name: &str) -> NodeConfig {
+fn config(key: SecretKey, mesh: MeshId, certificate: NodeCertificate, name: &str) -> NodeConfig {
     let node = NodeId(key.public());
     NodeConfig {
         node,
@@ -51,7 +53,7 @@ fn config(key: SecretKey, mesh: MeshId, certificate: Certificate, name: &str) ->
         fixed_ports: Default::default(),
         seed: u64::from(node.0[0]),
         log_tail: LOG_TAIL_ENTRIES,
-        pace: Pace::default(),
+        pace: AnnounceTiming::default(),
         bandwidth: Bandwidth::default(),
     }
 }
@@ -81,16 +83,16 @@ impl Pair {
         let [first, second] = [founder_id(), NodeId(second_key.public())];
         let mesh = MeshId(root.public());
         let role = MemberRole::Member;
-        let terms = Terms {
+        let terms = TokenTerms {
             expires: UnixTime(TODAY.0 + 3600),
             uses: 10,
             role,
             rights: ServerRights::all(),
         };
         let shop = "shop".parse().unwrap();
-        let token = JoinToken::issue(&root, shop, [5; 32], terms, Contacts::default());
+        let token = JoinToken::issue(&root, shop, [5; 32], terms, MeshContacts::default());
         let config = |key, certificate, name| config(key, mesh, certificate, name);
-        let founds = config(founder_key(), founder(&root, [6; 32], first), "web-01");
+        let founds = config(founder_key(), founder_certificate(&root, [6; 32], first), "web-01");
         let joins = config(second_key, token.certify(second, role).unwrap(), name);
         let (now, shop) = (Instant::ZERO, "shop".parse().unwrap());
         let founder = Node::found(founds, now, TODAY, shop).unwrap();

@@ -28,16 +28,16 @@ impl Node {
     /// follows the log like any other node, as nobody tells it when it is dropped. So does a voter that was away
     /// for so long that a person gave it a new token.
     pub(super) fn has_seat(&self) -> bool {
-        let votes = |voter: &Voter| voter.membership().elects(self.config.node);
-        let outdated = self.config.voters.are_news(self.fleet().applied());
+        let votes = |voter: &Voter| voter.membership().has_vote(self.config.node);
+        let outdated = self.config.voters.are_newer_than(self.fleet().applied());
         !outdated && self.voter.as_ref().is_some_and(votes)
     }
 
     /// Returns whether `node` is a voter, as far as this node can know.
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
-        match self.config.voters.are_news(self.fleet().applied()) {
+        match self.config.voters.are_newer_than(self.fleet().applied()) {
             true => self.config.voters.nodes.contains(&node),
-            false => self.fleet().voters().elects(node),
+            false => self.fleet().voters().has_vote(node),
         }
     }
 
@@ -53,7 +53,7 @@ impl Node {
         if self.has_seat() || self.leader.is_some() || found || now < self.voter_search.next_at {
             return;
         }
-        let voters: Vec<_> = match self.config.voters.are_news(self.fleet().applied()) {
+        let voters: Vec<_> = match self.config.voters.are_newer_than(self.fleet().applied()) {
             true => self.config.voters.nodes.clone(),
             false => self.fleet().voters().all().map(|(_, node)| node).collect(),
         };

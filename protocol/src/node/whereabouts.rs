@@ -10,12 +10,12 @@ use crate::node::event::{Note, Output};
 use crate::node::{Node, Owner};
 use crate::wire::Message;
 use baton_base::codec;
-use baton_base::disk::Key;
+use baton_base::disk::DiskKey;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::machine::Machine as _;
 use baton_base::time::Instant;
-use baton_mesh::membership::{self, Address};
+use baton_mesh::membership::{self, NodeAddress};
 use baton_rollout::fleet::roster::{ADDRESSES_MAX, Member};
 
 /// Pause between two searches for the daemon with the later incarnation.
@@ -28,14 +28,14 @@ const MISSES_MIN: u32 = 2;
 #[derive(Debug, Default)]
 pub(super) struct Whereabouts {
     /// Addresses that members have told this node themselves.
-    told: BTreeMap<NodeId, Vec<Address>>,
+    told: BTreeMap<NodeId, Vec<NodeAddress>>,
     seek_at: Option<Instant>,
     misses: u32,
 }
 
 impl Node {
     /// Handles new addresses of this machine.
-    pub(super) fn move_to(&mut self, now: Instant, addresses: Vec<Address>) {
+    pub(super) fn move_to(&mut self, now: Instant, addresses: Vec<NodeAddress>) {
         self.config.addresses.clone_from(&addresses);
         self.take_addresses(now, self.config.node, (self.config.node, addresses));
     }
@@ -63,7 +63,7 @@ impl Node {
         &mut self,
         now: Instant,
         from: NodeId,
-        (node, addresses): (NodeId, Vec<Address>),
+        (node, addresses): (NodeId, Vec<NodeAddress>),
     ) {
         if addresses.len() > ADDRESSES_MAX || !self.fleet().members().contains_key(&node) {
             return;
@@ -79,7 +79,7 @@ impl Node {
         }
     }
 
-    fn send_addresses(&mut self, to: NodeId, node: NodeId, addresses: Vec<Address>) {
+    fn send_addresses(&mut self, to: NodeId, node: NodeId, addresses: Vec<NodeAddress>) {
         if to != node && self.fleet().level() >= Level::FOURTH {
             self.send(to, &Message::Addresses(node, addresses));
         }
@@ -106,7 +106,7 @@ impl Node {
         if let Some(later) = later.filter(|it| *it > self.incarnation)
             && self.whereabouts.misses == MISSES_MIN
         {
-            let write = (Key::Incarnation, Some(codec::encode(&later).into()));
+            let write = (DiskKey::Incarnation, Some(codec::encode(&later).into()));
             self.persist(Owner::Restart, vec![write]);
         }
     }

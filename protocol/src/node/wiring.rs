@@ -7,7 +7,7 @@ use crate::node::updates::PendingUpdates;
 use crate::node::{Node, Owner};
 use crate::replica;
 use crate::wire::Message;
-use baton_base::disk::Key;
+use baton_base::disk::DiskKey;
 use baton_base::id::{LogIndex, ReleaseId};
 use baton_base::level::Level;
 use baton_base::machine::Machine as _;
@@ -16,7 +16,7 @@ use baton_mesh::consensus::{self, Voter, VoterRole};
 use baton_mesh::gossip;
 use baton_mesh::membership;
 use baton_mesh::signed_header::SignedHeader;
-use baton_mesh::swarm::{self, ObjectId, Part, TransferCommand, TransferEvent};
+use baton_mesh::swarm::{self, ObjectId, ReleasePart, TransferCommand, TransferEvent};
 use baton_rollout::agent;
 use baton_rollout::coordinator::{self, Coordinator};
 
@@ -45,8 +45,8 @@ impl Node {
                 membership::Output::Connection(command) => {
                     self.outputs.push_back(Output::Connection(command));
                 }
-                membership::Output::Remember(book) => {
-                    self.persist(Owner::Nobody, vec![(Key::AddressBook, Some(book.into()))]);
+                membership::Output::SaveAddressBook(book) => {
+                    self.persist(Owner::Nobody, vec![(DiskKey::AddressBook, Some(book.into()))]);
                 }
                 membership::Output::Up { node } => {
                     self.gossip.handle(now, gossip::Input::Up { node });
@@ -74,7 +74,7 @@ impl Node {
             match output {
                 gossip::Output::Send { to, message } => self.send(to, &Message::Gossip(message)),
                 gossip::Output::Received { from: _, header } => self.judge_header(now, header),
-                gossip::Output::Ahead { node, head } => {
+                gossip::Output::NeighborHead { node, head } => {
                     self.hear_of_leader(now, node, head);
                     self.take_head(now, node, head.index);
                 }
@@ -90,7 +90,7 @@ impl Node {
     fn judge_header(&mut self, now: Instant, header: SignedHeader) {
         let release = header.id();
         let known = self.fleet().credentials();
-        let is_readable = Level::of_frame(&header.bytes) <= self.fleet().level();
+        let is_readable = Level::for_frame(&header.bytes) <= self.fleet().level();
         let keep = is_readable
             && baton_release::trust::release::verify(&header, self.config.mesh, known).is_ok();
         self.gossip.handle(now, gossip::Input::Verdict { release, keep });
@@ -147,15 +147,15 @@ impl Node {
             Out::Committed { index, entry, .. } => {
                 self.replica.handle(now, replica::Input::Committed(index, entry));
             }
-            Out::Install { index, snapshot, .. } => {
+            Out::InstallSnapshot { index, snapshot, .. } => {
                 self.replica.handle(now, replica::Input::Install(index, snapshot));
             }
-            Out::WantSnapshot { at } => self.give_snapshot(now, at),
-            Out::NeedSnapshot { from, index, hash, length } => {
+            Out::CreateSnapshot { at } => self.give_snapshot(now, at),
+            Out::FetchSnapshot { from, index, hash, length } => {
                 self.replica.handle(now, replica::Input::Fetch { from, index, hash, length });
             }
             Out::Role(role) => self.take_role(now, role),
-            Out::Stranger { voter, node } => {
+            Out::UnknownVoter { voter, node } => {
                 let known = self.fleet().members().get(&node).and_then(|member| member.voter);
                 if known == Some(voter) {
                     self.introduce(now);
@@ -167,7 +167,7 @@ impl Node {
                 self.outputs.push_back(Output::Note(Note::ControlFailed { reason }));
             }
             // The node sees the outcome in the log, or asks again.
-            Out::Rejected { .. } | Out::Refused(_) => {}
+            Out::Rejected { .. } | Out::ChangeRejected(_) => {}
         }
     }
 
@@ -191,7 +191,7 @@ impl Node {
                 }
                 replica::Output::Push(first, entries) => self.spread_entries(first, entries),
                 replica::Output::Keep(bytes) => {
-                    self.persist(Owner::Nobody, vec![(Key::Fleet, Some(bytes))]);
+                    self.persist(Owner::Nobody, vec![(DiskKey::Fleet, Some(bytes))]);
                 }
                 replica::Output::Fetched(index, bytes) => {
                     let input = match bytes {
@@ -245,7 +245,7 @@ impl Node {
     }
 
     fn unwant(&mut self, now: Instant, release: ReleaseId) {
-        for part in [Part::Manifest, Part::Content] {
+        for part in [ReleasePart::Manifest, ReleasePart::Content] {
             let object = ObjectId { release, part };
             self.swarm.handle(now, swarm::Input::Forget { object });
         }

@@ -12,9 +12,9 @@ use baton_base::id::{
 use baton_base::level::Level;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::consensus::CommittedEntry;
-use baton_mesh::gossip::Head;
+use baton_mesh::gossip::LogHead;
 use baton_mesh::signed_header::{ReleaseSignature, SignedHeader};
-use baton_mesh::swarm::{Bitmap, ObjectId, Part};
+use baton_mesh::swarm::{Bitmap, ObjectId, ReleasePart};
 use baton_mesh::trust;
 use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::key::Signature;
@@ -32,8 +32,8 @@ fn node() -> NodeId {
     NodeId(SecretKey::from_seed([1; 32]).public())
 }
 
-fn certificate() -> Certificate {
-    trust::founder(&SecretKey::from_seed([2; 32]), [9; 32], node())
+fn certificate() -> NodeCertificate {
+    trust::founder_certificate(&SecretKey::from_seed([2; 32]), [9; 32], node())
 }
 
 fn memberships() -> Vec<(&'static str, Message)> {
@@ -53,7 +53,7 @@ fn memberships() -> Vec<(&'static str, Message)> {
 }
 
 fn gossips() -> Vec<(&'static str, Message)> {
-    let head = Head { index: LogIndex(300), term: Term(2), leader: Some(node()) };
+    let head = LogHead { index: LogIndex(300), term: Term(2), leader: Some(node()) };
     let header = SignedHeader { bytes: vec![1, 2, 3], signatures: Vec::new() };
     let all = [
         ("gossip-headers", GossipMessage::Headers(vec![header])),
@@ -66,7 +66,7 @@ fn gossips() -> Vec<(&'static str, Message)> {
 }
 
 fn swarms() -> Vec<(&'static str, Message)> {
-    let object = ObjectId { release: RELEASE, part: Part::Content };
+    let object = ObjectId { release: RELEASE, part: ReleasePart::Content };
     let mut some = Bitmap::empty(20);
     some.insert(9);
     let interest = |have| SwarmMessage::Interest { object, have, origin: true, answer: false };

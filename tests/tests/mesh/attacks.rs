@@ -9,10 +9,10 @@ use baton_host::keys::{self, KeyFile, MeshFile};
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::consensus::{CommittedEntry, VoterSet};
 use baton_mesh::signed_header::SignedHeader;
-use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::token::{Contacts, JoinToken, Terms};
+use baton_mesh::trust::token::{JoinToken, MeshContacts, TokenTerms};
 use baton_net::{Net, NetConfig, NetEvent, OPEN_WITHIN};
 use baton_protocol::replica::LogMessage;
 use baton_protocol::wire::Message;
@@ -42,12 +42,13 @@ fn root(mesh: &Mesh) -> SecretKey {
 
 /// Returns a token for one server.
 fn token(root: &SecretKey, secret: u8, expires: UnixTime) -> JoinToken {
-    let terms = Terms { expires, uses: 1, role: MemberRole::Member, rights: ServerRights::all() };
-    JoinToken::issue(root, "test".parse().unwrap(), [secret; 32], terms, Contacts::default())
+    let terms =
+        TokenTerms { expires, uses: 1, role: MemberRole::Member, rights: ServerRights::all() };
+    JoinToken::issue(root, "test".parse().unwrap(), [secret; 32], terms, MeshContacts::default())
 }
 
 fn signer(root: &SecretKey, number: u8, expires: Option<UnixTime>) -> Signer {
-    Signer::appoint(
+    Signer::issue(
         root,
         key(number),
         format!("key{number}").parse().unwrap(),
@@ -62,7 +63,7 @@ fn header(version: &str, sequence: u64) -> Header {
         version: version.parse().unwrap(),
         sequence: Sequence(sequence),
         expires: None,
-        manifest: vec![ChunkRef::of(version.as_bytes())],
+        manifest: vec![ChunkRef::from_bytes(version.as_bytes())],
         size_bytes: 7,
         files: 1,
         ready_path: None,
@@ -117,7 +118,7 @@ impl<'a> Intruder<'a> {
         this
     }
 
-    fn certificate(&self, token: &JoinToken) -> Certificate {
+    fn certificate(&self, token: &JoinToken) -> NodeCertificate {
         token.certify(NodeId(key(self.number).public()), MemberRole::Member).unwrap()
     }
 

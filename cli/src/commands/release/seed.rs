@@ -28,7 +28,7 @@ pub struct Arguments {
     #[arg(long)]
     service: Option<ServiceName>,
     /// Version of the release. The content of a version never changes: other content needs another version.
-    #[arg(long, value_parser = Version::spelled)]
+    #[arg(long, value_parser = Version::parse_lenient)]
     version: Option<Version>,
     #[command(flatten)]
     asset: AssetArguments,

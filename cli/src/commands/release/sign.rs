@@ -32,7 +32,7 @@ pub struct Arguments {
     )]
     directory: PathBuf,
     /// Version of the release.
-    #[arg(long, value_parser = Version::spelled)]
+    #[arg(long, value_parser = Version::parse_lenient)]
     version: Version,
     /// Service that the release is for, instead of the one in baton.toml.
     #[arg(long)]

@@ -313,7 +313,9 @@ async fn give_keys(
             true => {
                 (Rights::all(), "may deploy and manage all groups, in place of the first server")
             }
-            false => (Rights::orders(Scope::All), "may manage all groups, for example roll back"),
+            false => {
+                (Rights::for_commands(Scope::All), "may manage all groups, for example roll back")
+            }
         };
         if server::give_key(mesh, remote, rights).await? {
             tell(shared, host, words);

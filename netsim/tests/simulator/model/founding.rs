@@ -11,10 +11,10 @@ use baton_base::time::UnixTime;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::consensus::{CommittedEntry, VoterSet};
 use baton_mesh::trust;
-use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::token::{Contacts, JoinToken, Terms};
+use baton_mesh::trust::token::{JoinToken, MeshContacts, TokenTerms};
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
 use baton_rollout::fleet::Fleet;
@@ -38,7 +38,7 @@ pub(crate) fn key(number: u8) -> SecretKey {
 }
 
 fn signer(root: &SecretKey) -> Signer {
-    Signer::appoint(root, key(201), "ann".parse().unwrap(), Rights::all(), None)
+    Signer::issue(root, key(201), "ann".parse().unwrap(), Rights::all(), None)
 }
 
 pub(crate) fn node(holder: usize) -> NodeId {
@@ -55,7 +55,7 @@ pub(crate) fn say(fleet: &mut Fleet, by: usize, command: Command) -> bool {
     fleet.apply(fleet.applied().next(), &entry).outcome.is_ok()
 }
 
-pub(crate) fn candidate(certificate: Certificate, holder: usize) -> Candidate {
+pub(crate) fn candidate(certificate: NodeCertificate, holder: usize) -> Candidate {
     let name = format!("n{holder}").parse().unwrap();
     let incarnation = Incarnation(1);
     Candidate { certificate, name, zone: None, addresses: Vec::new(), incarnation }
@@ -72,7 +72,7 @@ pub(crate) fn founded() -> (Fleet, Setting) {
         Command::Found {
             mesh: MeshId(root.public()),
             name: "model".parse().unwrap(),
-            founder: candidate(trust::founder(&root, [9; 32], node(0)), 0),
+            founder: candidate(trust::founder_certificate(&root, [9; 32], node(0)), 0),
             level: Level::HIGHEST,
         },
     );
@@ -81,8 +81,9 @@ pub(crate) fn founded() -> (Fleet, Setting) {
     fleet.apply(fleet.applied().next(), &voters);
     let mut ok = |by, command| assert!(say(&mut fleet, by, command));
     let (name, expires) = ("model".parse().unwrap(), UnixTime(100));
-    let terms = Terms { expires, uses: 9, role: MemberRole::Member, rights: ServerRights::all() };
-    let token = JoinToken::issue(&root, name, [8; 32], terms, Contacts::default());
+    let terms =
+        TokenTerms { expires, uses: 9, role: MemberRole::Member, rights: ServerRights::all() };
+    let token = JoinToken::issue(&root, name, [8; 32], terms, MeshContacts::default());
     for holder in 1..HOLDERS {
         let certificate = token.certify(node(holder), MemberRole::Member).unwrap();
         ok(0, Command::Admit(candidate(certificate, holder)));

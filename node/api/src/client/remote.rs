@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use baton_base::id::NodeId;
-use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::chain;
 use baton_mesh::trust::credential::Signer;
 use futures::future::BoxFuture;
@@ -138,7 +138,7 @@ impl RemoteServer {
         let Route { method, path, decode, .. } = routes::member();
         let request = request(method, path, Bytes::new())?;
         let answer = read(sender.send_request(request).await.map_err(lost)?).await?;
-        let certificate: Certificate = answer.decode(decode).map_err(|failed| Failed {
+        let certificate: NodeCertificate = answer.decode(decode).map_err(|failed| Failed {
             message: format!("{address}: {}", failed.message),
             ..failed
         })?;

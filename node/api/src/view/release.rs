@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId};
 use baton_mesh::signed_header::SignedHeader;
-use baton_mesh::swarm::{ObjectId, Part};
+use baton_mesh::swarm::{ObjectId, ReleasePart};
 use baton_protocol::node::Node;
 use baton_release::header::Header;
 use baton_release::origin::Origin;
@@ -174,7 +174,8 @@ pub fn transfers(this: &Node) -> Vec<Transfer> {
             trouble: troubles.get(&release).cloned(),
             ..Transfer::default()
         };
-        let parts = [Part::Manifest, Part::Content].map(|part| ObjectId { release, part });
+        let parts =
+            [ReleasePart::Manifest, ReleasePart::Content].map(|part| ObjectId { release, part });
         for progress in parts.into_iter().filter_map(|object| this.swarm().progress(object)) {
             transfer.bytes_total += progress.bytes_total;
             transfer.bytes_have += progress.bytes_have;
@@ -194,7 +195,7 @@ pub fn transfers(this: &Node) -> Vec<Transfer> {
 pub fn find_release(this: &Node, group: &GroupName, text: &str) -> Option<ReleaseId> {
     let fleet = this.fleet();
     let service = fleet.groups().get(group).and_then(|group| group.service.clone());
-    let version = baton_base::id::Version::spelled(text).ok();
+    let version = baton_base::id::Version::parse_lenient(text).ok();
     let fits = |id: &ReleaseId, header: &Header| {
         let of_service = service.as_ref().is_none_or(|service| *service == header.service);
         id.to_string() == text || (of_service && Some(&header.version) == version.as_ref())

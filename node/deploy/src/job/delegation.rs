@@ -123,7 +123,7 @@ impl Link<'_> {
     async fn upload(&self, source: Source) -> Result<Vec<ChunkHash>, Failed> {
         let upload = self.caller.step("reading the files", || Upload::of(&source))?;
         let list = Vec::from_iter(
-            upload.list_for_key()?.into_iter().map(|part| (ChunkRef::of(part), part)),
+            upload.list_for_key()?.into_iter().map(|part| (ChunkRef::from_bytes(part), part)),
         );
         let parts = list.iter().copied().collect_map();
         let read = |chunk: &ChunkRef| {

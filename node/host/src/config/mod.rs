@@ -266,7 +266,7 @@ fn say(error: impl std::error::Error) -> String {
 /// Parses a join token. One of the first format is left over from before `baton migrate`, and is ignored.
 fn read_token(text: &str) -> Result<Option<JoinToken>, String> {
     match text.parse() {
-        Err(TokenError::FirstFormat) => Ok(None),
+        Err(TokenError::FormatV1) => Ok(None),
         read => read.map(Some).map_err(say),
     }
 }

@@ -6,7 +6,7 @@ use baton_base::id::{LogIndex, NodeId};
 use baton_base::time::UnixTime;
 use baton_mesh::trust::certificate::{MemberRole, ServerRights};
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::token::{Contacts, KnownVoters, Terms};
+use baton_mesh::trust::token::{KnownVoters, MeshContacts, TokenTerms};
 
 use super::*;
 
@@ -37,14 +37,14 @@ fn error(text: &str) -> String {
 
 fn join_token(mesh: &str) -> String {
     let root = SecretKey::from_seed([1; 32]);
-    let terms = Terms {
+    let terms = TokenTerms {
         expires: UnixTime(2_000_000_000),
         uses: 1,
         role: MemberRole::Member,
         rights: ServerRights::all(),
     };
     let voters = KnownVoters { as_of: LogIndex(9), nodes: vec![NodeId([7; 32])] };
-    let contacts = Contacts { voters, addresses: vec!["10.0.0.1:7400".to_owned()] };
+    let contacts = MeshContacts { voters, addresses: vec!["10.0.0.1:7400".to_owned()] };
     JoinToken::issue(&root, mesh.parse().unwrap(), [2; 32], terms, contacts).to_string()
 }
 

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use baton_base::codec::{self, DecodeError};
 use baton_base::id::{MeshId, MeshName, NodeId};
-use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::chain::{self, ChainError};
-use baton_mesh::trust::token::Contacts;
+use baton_mesh::trust::token::MeshContacts;
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
@@ -50,9 +50,9 @@ pub struct MeshFile {
     /// Name of the mesh.
     pub name: MeshName,
     /// Certificate of the node.
-    pub certificate: Certificate,
+    pub certificate: NodeCertificate,
     /// Voters and addresses of the token that the node joined with. A founder needs none.
-    pub contacts: Contacts,
+    pub contacts: MeshContacts,
     /// Whether the mesh has admitted the node. Until then, another join token replaces this one.
     pub admitted: bool,
 }
@@ -67,7 +67,7 @@ struct MeshText {
     admitted: bool,
     /// Encoded certificate, in hexadecimal digits.
     certificate: String,
-    contacts: Contacts,
+    contacts: MeshContacts,
 }
 
 impl MeshFile {
@@ -104,7 +104,7 @@ impl MeshFile {
         let bytes = HEXLOWER
             .decode(certificate.as_bytes())
             .map_err(|error| MeshFault::Malformed(format!("certificate: {error}")))?;
-        let certificate: Certificate = codec::decode(&bytes)?;
+        let certificate: NodeCertificate = codec::decode(&bytes)?;
         chain::verify(mesh, &certificate)?;
         if certificate.node != node {
             return Err(MeshFault::OtherNode { expected: node, found: certificate.node });
@@ -137,7 +137,7 @@ impl MeshFile {
 ///
 /// # Errors
 /// The mesh file cannot be read or written.
-pub fn mark_admitted(data_dir: &Path, certificate: &Certificate) -> Result<(), KeyError> {
+pub fn mark_admitted(data_dir: &Path, certificate: &NodeCertificate) -> Result<(), KeyError> {
     match MeshFile::load(data_dir, certificate.node)? {
         Some(file) if !file.admitted && file.certificate == *certificate => {
             MeshFile { admitted: true, ..file }.store(data_dir)
@@ -169,7 +169,7 @@ mod tests {
     use std::fs;
 
     use baton_base::id::LogIndex;
-    use baton_mesh::trust::founder;
+    use baton_mesh::trust::founder_certificate;
     use baton_mesh::trust::key::SecretKey;
     use baton_mesh::trust::token::KnownVoters;
     use tempfile::tempdir;
@@ -182,8 +182,8 @@ mod tests {
         MeshFile {
             mesh: MeshId(root.public()),
             name: "prod".parse().unwrap(),
-            certificate: founder(&root, [2; 32], node),
-            contacts: Contacts { voters, addresses: vec!["10.0.0.1:7400".into()] },
+            certificate: founder_certificate(&root, [2; 32], node),
+            contacts: MeshContacts { voters, addresses: vec!["10.0.0.1:7400".into()] },
             admitted: false,
         }
     }

@@ -35,7 +35,7 @@ pub fn appoint_signer(
     name: KeyName,
 ) -> Result<Signer, KeyError> {
     let key = SecretKey::from_seed(random()?);
-    let signer = Signer::appoint(root, key, name, Rights::all(), None);
+    let signer = Signer::issue(root, key, name, Rights::all(), None);
     store_signer(data_dir, &signer).map(|()| signer)
 }
 

@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use baton_mesh::chunk::ChunkRef;
-use baton_mesh::chunker::Params;
+use baton_mesh::chunker::ChunkParams;
 use baton_release::manifest::{EntryKind, ManifestEntry};
 
 use super::disk;
@@ -42,7 +42,7 @@ struct Copying<'a> {
     copy: &'a File,
     path: &'a Path,
     size: u64,
-    params: Params,
+    params: ChunkParams,
 }
 
 /// Copies a file of one small chunk, as most files of a release are, and gives it its mode. Returns its entry with that chunk, or
@@ -52,7 +52,7 @@ pub(super) fn copy_small(
     (copies, tree): (&Anchor, &Path),
     ManifestEntry { path, kind }: &ManifestEntry,
     listed: Stamp,
-    params: Params,
+    params: ChunkParams,
 ) -> Result<Option<ManifestEntry>, StoreError> {
     let EntryKind::File { mode, size, .. } = *kind else { return Ok(None) };
     if !(1..params.min().min(disk::WRITEBACK_BYTES_MIN) as u64).contains(&size) {
@@ -68,7 +68,7 @@ pub(super) fn copy_small(
     if let Err(error) = disk::write_whole(copies, path, mode, &bytes) {
         return Err(error).at("write", &tree.join(path));
     }
-    let kind = EntryKind::File { mode, size, chunks: vec![ChunkRef::of(&bytes)] };
+    let kind = EntryKind::File { mode, size, chunks: vec![ChunkRef::from_bytes(&bytes)] };
     Ok(Some(ManifestEntry { path: path.clone(), kind }))
 }
 
@@ -77,7 +77,7 @@ pub(super) fn copy_and_cut(
     from: &Path,
     to: &Path,
     size: u64,
-    params: Params,
+    params: ChunkParams,
     progress: &(dyn Fn(u64) + Sync),
     offer: Offer<'_>,
 ) -> Result<Vec<ChunkRef>, StoreError> {
@@ -154,7 +154,7 @@ impl Copying<'_> {
         if disk::is_zero(chunk) {
             disk::punch_hole(self.copy, offset, chunk.len());
         }
-        ChunkRef::of(chunk)
+        ChunkRef::from_bytes(chunk)
     }
 
     /// Returns the chunks that one pass over the whole file would find. Cuts those that no segment has.
@@ -200,8 +200,9 @@ mod tests {
         for len in [0, 1, 1 << 20, (1 << 20) + 1, 3 << 19, (3 << 19) + 1, 4_000_000, bytes.len()] {
             std::fs::write(&from, &bytes[..len]).unwrap();
             let chunks =
-                copy_and_cut(&from, &to, len as u64, Params::SMALL, &|_| {}, &|_| {}).unwrap();
-            let expected: Vec<_> = Params::SMALL.cut(&bytes[..len]).map(ChunkRef::of).collect();
+                copy_and_cut(&from, &to, len as u64, ChunkParams::SMALL, &|_| {}, &|_| {}).unwrap();
+            let expected: Vec<_> =
+                ChunkParams::SMALL.cut(&bytes[..len]).map(ChunkRef::from_bytes).collect();
             assert!(
                 chunks == expected && std::fs::read(&to).unwrap() == bytes[..len],
                 "{len} bytes"

@@ -12,7 +12,7 @@ use baton_base::id::{ReleaseId, Sequence, ServiceName, Version};
 use baton_base::level::Level;
 use baton_base::path::SafePath;
 use baton_base::time::UnixTime;
-use baton_mesh::chunker::Params;
+use baton_mesh::chunker::ChunkParams;
 use baton_mesh::signed_header::{ReleaseSignature, SignedHeader};
 use baton_release::build::BuildRecord;
 use baton_release::header::Header;
@@ -266,7 +266,7 @@ impl Store {
             Some(known) => known.clone(),
             None => {
                 // The header shows who can read the manifest.
-                let bytes = codec::encode_from(Level::of_frame(&frame), &header);
+                let bytes = codec::encode_with_min_level(Level::for_frame(&frame), &header);
                 SignedHeader { bytes, signatures: Vec::new() }
             }
         };
@@ -329,9 +329,12 @@ impl Store {
     }
 
     /// Returns the chunk sizes, based on the service's last release on this host.
-    fn params(&self, service: &ServiceName, bytes: u64) -> Params {
+    fn params(&self, service: &ServiceName, bytes: u64) -> ChunkParams {
         let last = self.newest_tree(service).map(|old| old.manifest.params());
-        last.map_or_else(|| Params::for_size(bytes), |last| Params::for_successor(last, bytes))
+        last.map_or_else(
+            || ChunkParams::for_size(bytes),
+            |last| ChunkParams::for_next_release(last, bytes),
+        )
     }
 }
 
@@ -375,7 +378,7 @@ fn copy_entry(
     source: &Path,
     tree: &Path,
     entry: &ManifestEntry,
-    params: Params,
+    params: ChunkParams,
     counter: &Counter<'_>,
     offer: Offer<'_>,
 ) -> Result<ManifestEntry, StoreError> {

@@ -228,8 +228,7 @@ mod tests {
         number: u64,
     ) -> (Packed, Vec<(ReleaseId, Portion)>) {
         let key = SecretKey::from_seed([1; 32]);
-        let signer =
-            &Signer::appoint(&key, key.clone(), "ci".parse().unwrap(), Rights::all(), None);
+        let signer = &Signer::issue(&key, key.clone(), "ci".parse().unwrap(), Rights::all(), None);
         let sent = Mutex::new(Vec::new());
         let send = &|signed: SignedPortion, portion: Portion| {
             assert!(to.reserve_portion(signed.id(), &portion).unwrap());

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use baton_base::codec;
 use baton_base::id::ServiceName;
-use baton_mesh::chunker::Params;
+use baton_mesh::chunker::ChunkParams;
 use baton_release::manifest::{EntryKind, ManifestEntry};
 
 use super::layout::STAMPS;
@@ -54,7 +54,11 @@ pub(super) struct Predecessor {
 
 impl Store {
     /// Returns the newest release of a service, if it has these chunk sizes.
-    pub(super) fn predecessor(&self, service: &ServiceName, params: Params) -> Option<Predecessor> {
+    pub(super) fn predecessor(
+        &self,
+        service: &ServiceName,
+        params: ChunkParams,
+    ) -> Option<Predecessor> {
         let tree = self.newest_tree(service).filter(|tree| tree.manifest.params() == params)?;
         let stamps = fs::read(tree.dir.with_file_name(STAMPS))
             .ok()

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 use baton_files::error::SourceError;
-use baton_mesh::chunker::Params;
+use baton_mesh::chunker::ChunkParams;
 use baton_mesh::signed_header::SignedHeader;
 use baton_release::manifest::{EntryKind, ManifestEntry, ManifestError};
 use tempfile::TempDir;
@@ -485,7 +485,7 @@ fn only_the_owner_can_write_to_a_release() {
     // A manifest from another node may still have such modes.
     let web = EntryKind::File { mode: 0o777, size: 0, chunks: Vec::new() };
     let entries = vec![ManifestEntry { path: "web".parse().unwrap(), kind: web }];
-    let manifest = Manifest::new(Params::SMALL, None, entries).unwrap();
+    let manifest = Manifest::new(ChunkParams::SMALL, None, entries).unwrap();
     let (received, dir) = (ReleaseId([7; 32]), data.path().join("staging/received"));
     write(&dir, "tree/web", b"", 0o600);
     store.stage(&dir, received, &packed.header, &Arc::new(manifest), &[]).unwrap();

@@ -24,7 +24,7 @@ pub async fn issue(
     let root = token::mesh_key(caller)?;
     let key = SecretKey::from_seed(keys::random().map_err(Failed::error)?);
     let permissions = std::mem::take(&mut rights.permissions);
-    let signer = Signer::appoint(&root, key, name, rights, expires);
+    let signer = Signer::issue(&root, key, name, rights, expires);
     let credential = match permissions.is_empty() {
         true => signer.signed_credential().clone(),
         false => SignedCredential::issue(&root, &signer.credential().with_permissions(permissions)),
@@ -50,7 +50,7 @@ pub async fn let_deploy(caller: &Caller, key: KeyId, group: &GroupName) -> Resul
         return Ok(false);
     }
     let (root, deployments) =
-        (token::mesh_key(caller)?, deployments.and(Scope::Only([group.clone()].into())));
+        (token::mesh_key(caller)?, deployments.union(Scope::Only([group.clone()].into())));
     let credential = Credential {
         mesh: MeshId(root.public()),
         key,

@@ -5,11 +5,11 @@ use std::time::Duration;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId};
 use baton_base::time::UnixTime;
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_mesh::trust::certificate::{MemberRole, ServerRights};
 use baton_mesh::trust::credential::Scope;
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::token::{Contacts, JoinToken, KnownVoters, Terms};
+use baton_mesh::trust::token::{JoinToken, KnownVoters, MeshContacts, TokenTerms};
 
 use baton_api::caller::{Caller, person};
 use baton_api::exit::Failed;
@@ -31,7 +31,7 @@ pub struct NewToken {
     /// Group whose load balancer the machines may read.
     pub balancers: Vec<GroupName>,
     /// host:port at which joining machines reach a voter; by default, those that the voters give.
-    pub addresses: Vec<Address>,
+    pub addresses: Vec<NodeAddress>,
 }
 
 impl NewToken {
@@ -94,7 +94,7 @@ pub async fn issue(caller: &Caller, new: NewToken) -> Result<JoinToken, Failed> 
     let expires = UnixTime(since_1970().saturating_add(new.ttl).as_secs());
     let role = if new.witness { MemberRole::Witness } else { MemberRole::Member };
     let secret = keys::random().map_err(Failed::error)?;
-    let terms = Terms { expires, uses: new.uses, role, rights: new.rights() };
+    let terms = TokenTerms { expires, uses: new.uses, role, rights: new.rights() };
     let token = JoinToken::issue(&root, mesh.name, secret, terms, contacts);
     // Without this entry, the token could not be listed or withdrawn before its first use.
     let request = TokenRequest { grant: token.signed_grant(), person: person() };
@@ -103,7 +103,7 @@ pub async fn issue(caller: &Caller, new: NewToken) -> Result<JoinToken, Failed> 
 }
 
 /// Returns the voters that the running node knows, this node first. Joining machines believe only them.
-async fn voters(caller: &Caller) -> Result<Contacts, Failed> {
+async fn voters(caller: &Caller) -> Result<MeshContacts, Failed> {
     let client = &caller.client;
     let ask = async {
         let status = client.status().await?;
@@ -130,5 +130,5 @@ async fn voters(caller: &Caller) -> Result<Contacts, Failed> {
              the config, or give --address",
             addresses.join(", ")));
     }
-    Ok(Contacts { voters, addresses })
+    Ok(MeshContacts { voters, addresses })
 }

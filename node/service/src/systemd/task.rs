@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use baton_base::id::GroupName;
-use baton_base::limits::JOB_STOP_WITHIN;
+use baton_base::limits::JOB_STOP_TIMEOUT;
 use tokio::time::sleep;
 use zbus::zvariant::OwnedObjectPath;
 
@@ -114,7 +114,7 @@ pub fn text(
     // The leader relies on this time when the server of a run is silent.
     let stop = match occasion {
         Occasion::Task(..) => String::new(),
-        Occasion::Job(_) => format!("TimeoutStopSec={}\n", JOB_STOP_WITHIN.as_secs()),
+        Occasion::Job(_) => format!("TimeoutStopSec={}\n", JOB_STOP_TIMEOUT.as_secs()),
     };
     format!(
         "# Written by baton for one run.\n\

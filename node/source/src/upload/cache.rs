@@ -104,13 +104,13 @@ impl Cache {
     fn get(&self, hash: ChunkHash) -> Option<Vec<u8>> {
         let (mut file, mut bytes) = (File::open(self.path(hash)).ok()?, Vec::new());
         file.set_modified(SystemTime::now()).and_then(|()| file.read_to_end(&mut bytes)).ok()?;
-        (ChunkRef::of(&bytes).hash == hash).then_some(bytes)
+        (ChunkRef::from_bytes(&bytes).hash == hash).then_some(bytes)
     }
 
     fn put(&self, bytes: &[u8]) -> io::Result<()> {
         let mut file = access::temporary_file(self.directory.join("chunks"), ".baton-")?;
         file.write_all(bytes)?;
-        file.persist(self.path(ChunkRef::of(bytes).hash)).map(drop).map_err(Into::into)
+        file.persist(self.path(ChunkRef::from_bytes(bytes).hash)).map(drop).map_err(Into::into)
     }
 
     /// Takes one upload. Blocks.

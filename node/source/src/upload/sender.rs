@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use baton_base::codec;
 use baton_base::id::ChunkHash;
 use baton_mesh::chunk::ChunkRef;
-use baton_mesh::chunker::Params;
+use baton_mesh::chunker::ChunkParams;
 use baton_release::manifest::{EntryKind, ManifestEntry};
 
 use super::{GREETING, Kind, List, MISSING, RECEIVED};
@@ -88,7 +88,7 @@ impl Upload {
 
     /// Returns the name under which the server knows the upload.
     pub fn id(&self) -> ChunkHash {
-        ChunkRef::of(&self.encoded).hash
+        ChunkRef::from_bytes(&self.encoded).hash
     }
 
     /// Returns the list of the files as chunks, for a build by a key.
@@ -96,7 +96,7 @@ impl Upload {
     /// # Errors
     /// The sources are too large for that.
     pub fn list_for_key(&self) -> Result<Vec<&[u8]>, Failed> {
-        self.list.check_for_key().map(|()| self.encoded.chunks(Params::SMALL.max()).collect())
+        self.list.check_for_key().map(|()| self.encoded.chunks(ChunkParams::SMALL.max()).collect())
     }
 
     /// Returns each chunk of the files once.
@@ -155,7 +155,7 @@ impl Upload {
 }
 
 fn cut(path: &Path) -> io::Result<Vec<ChunkRef>> {
-    let (file, params) = (File::open(path)?, Params::SMALL);
+    let (file, params) = (File::open(path)?, ChunkParams::SMALL);
     let (mut chunks, mut window) = (Vec::new(), Vec::new());
     loop {
         (&file).take((params.max() - window.len()) as u64).read_to_end(&mut window)?;
@@ -163,6 +163,6 @@ fn cut(path: &Path) -> io::Result<Vec<ChunkRef>> {
             return Ok(chunks);
         }
         let len = params.next_len(&window);
-        chunks.push(ChunkRef::of(window.drain(..len).as_slice()));
+        chunks.push(ChunkRef::from_bytes(window.drain(..len).as_slice()));
     }
 }

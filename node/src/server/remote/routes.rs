@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use baton_base::id::{GroupName, KeyId, ServiceName};
 use baton_base::limits::{COMMAND_BYTES_MAX, MANIFEST_BYTES_MAX};
-use baton_mesh::trust::certificate::Certificate;
+use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::credential::Credential;
 use baton_protocol::node::Operation;
 use baton_release::header::Header;
@@ -83,7 +83,7 @@ async fn credential_of(node: &NodeHandle, key: KeyId) -> Result<Option<Credentia
     let until = tokio::time::Instant::now() + CAUGHT_UP_WITHIN;
     loop {
         let seen = look(node, move |this, _| {
-            (this.fleet().credentials().of(key).cloned(), this.agent().has_current_log())
+            (this.fleet().credentials().get(key).cloned(), this.agent().has_current_log())
         });
         let (credential, is_current) = seen.await?.0;
         if credential.is_some() || is_current || tokio::time::Instant::now() >= until {
@@ -105,7 +105,7 @@ pub(super) async fn authorize(node: &NodeHandle, caller: Caller) -> Result<Crede
     if credential.is_revoked() {
         return Err(Problem::refused(format!("the key {name} was revoked")));
     }
-    if credential.expired_at(clock::wall()) {
+    if credential.is_expired_at(clock::wall()) {
         return Err(Problem::refused(format!("the key {name} has expired")));
     }
     Ok(credential)
@@ -137,7 +137,7 @@ async fn check_service(
 }
 
 /// Returns the proof that this server belongs to the mesh. The other end checks it before it sends anything else.
-async fn member(State(node): Node, Extension(caller): From) -> Reply<Certificate> {
+async fn member(State(node): Node, Extension(caller): From) -> Reply<NodeCertificate> {
     authorize(&node, caller).await?;
     look(&node, |this, _| this.config().certificate.clone()).await
 }

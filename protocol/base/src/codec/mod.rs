@@ -5,7 +5,7 @@
 //! mark what is new. Each decode has a size limit and must consume every byte. Signatures and hashes cover the received bytes,
 //! never a re-encoding.
 
-mod growth;
+mod versioning;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -13,8 +13,8 @@ use serde::de::DeserializeOwned;
 use crate::level::Level;
 use crate::limits::DECODE_BYTES_MAX;
 
-pub use growth::{Field, InnerFrame, Variant, as_of, readable};
-pub use growth::{entry_frame, mesh_level};
+pub use versioning::{Field, InnerFrame, Variant, readable_level, with_readable_level};
+pub use versioning::{entry_frame, mesh_level};
 
 /// Initial capacity of a frame buffer, in bytes. Most frames need no more.
 const TYPICAL_FRAME_BYTES: usize = 128;
@@ -26,7 +26,7 @@ pub enum DecodeError {
     #[error("empty frame")]
     Empty,
     /// The frame was written in another format version.
-    #[error("format version {found}, {}", beyond(*.readable))]
+    #[error("format version {found}, {}", version_hint(*.readable))]
     Version {
         /// Version byte that was read.
         found: u8,
@@ -49,7 +49,7 @@ pub enum DecodeError {
     Trailing(usize),
 }
 
-fn beyond(readable: Level) -> String {
+fn version_hint(readable: Level) -> String {
     match readable {
         // The audit log of the lowest level may quote these words, and must be the same on every node.
         Level::LOWEST => "but this baton reads only version 1".to_owned(),
@@ -61,22 +61,22 @@ fn beyond(readable: Level) -> String {
 
 /// Encodes `value` as a frame of the lowest level that can carry it.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    encode_from(Level::LOWEST, value)
+    encode_with_min_level(Level::LOWEST, value)
 }
 
-/// Like [`encode`], for a frame that daemons below `level` must not be able to read. [`decode_raised`] reads it.
+/// Like [`encode`], for a frame that daemons below `level` must not be able to read. [`decode_with_min_level`] reads it.
 ///
 /// # Panics
 /// Never for the types of this crate: writing to memory does not fail, and none of them holds a
 /// sequence of unknown length.
 #[allow(clippy::expect_used)] // see "Panics"
-pub fn encode_from<T: Serialize>(mut level: Level, value: &T) -> Vec<u8> {
+pub fn encode_with_min_level<T: Serialize>(mut level: Level, value: &T) -> Vec<u8> {
     loop {
         let mut bytes = Vec::with_capacity(TYPICAL_FRAME_BYTES);
         bytes.push(level.version());
         let unlimited = bincode::config::standard();
         let write = || bincode::serde::encode_into_std_write(value, &mut bytes, unlimited);
-        let (written, needed) = growth::in_frame(level, write);
+        let (written, needed) = versioning::with_frame_level(level, write);
         if needed == level {
             written.expect("Invariant: a value of this crate can be written to memory");
             return bytes;
@@ -93,11 +93,11 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     decode_with_limit::<T, DECODE_BYTES_MAX>(bytes)
 }
 
-/// Like [`decode`], for a frame of [`encode_from`], whose level may be higher than its value needs.
+/// Like [`decode`], for a frame of [`encode_with_min_level`], whose level may be higher than its value needs.
 ///
 /// # Errors
 /// See [`DecodeError`].
-pub fn decode_raised<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+pub fn decode_with_min_level<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     read::<T, DECODE_BYTES_MAX>(bytes).map(|(value, _)| value)
 }
 
@@ -110,7 +110,7 @@ pub fn decode_with_limit<T: DeserializeOwned, const LIMIT: usize>(
 ) -> Result<T, DecodeError> {
     let (value, marked) = read::<T, LIMIT>(bytes)?;
     // Otherwise damage to the version byte would go unnoticed.
-    if marked < Level::of_frame(bytes) {
+    if marked < Level::for_frame(bytes) {
         return Err(DecodeError::Malformed("its version byte does not fit its content".to_owned()));
     }
     Ok(value)
@@ -119,14 +119,14 @@ pub fn decode_with_limit<T: DeserializeOwned, const LIMIT: usize>(
 /// Returns the value in `bytes`, and the highest level that any of its parts belongs to.
 fn read<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Result<(T, Level), DecodeError> {
     let (&found, body) = bytes.split_first().ok_or(DecodeError::Empty)?;
-    let level = Level::of_version(found).filter(|level| *level <= readable());
-    let level = level.ok_or(DecodeError::Version { found, readable: readable() })?;
+    let level = Level::from_version(found).filter(|level| *level <= readable_level());
+    let level = level.ok_or(DecodeError::Version { found, readable: readable_level() })?;
     if bytes.len() > LIMIT {
         return Err(DecodeError::TooLarge { size: bytes.len(), limit: LIMIT });
     }
     let format = bincode::config::standard().with_limit::<LIMIT>();
     let (read, marked) =
-        growth::read_frame(level, || bincode::serde::decode_from_slice(body, format));
+        versioning::read_frame(level, || bincode::serde::decode_from_slice(body, format));
     let (value, used) = read.map_err(|error| DecodeError::Malformed(error.to_string()))?;
     match body.len() - used {
         0 => Ok((value, marked)),
@@ -134,30 +134,30 @@ fn read<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Result<(T, Lev
     }
 }
 
-/// Decodes up to `LARGE` bytes that this node encoded itself or whose hash it has verified.
+/// Decodes up to `LARGE_FRAME_BYTES_MAX` bytes that this node encoded itself or whose hash it has verified.
 ///
 /// # Errors
 /// See [`DecodeError`].
 pub fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    decode_with_limit::<T, LARGE>(bytes)
+    decode_with_limit::<T, LARGE_FRAME_BYTES_MAX>(bytes)
 }
 
 /// Maximum size of a snapshot or manifest, in bytes.
-const LARGE: usize = 256 * 1024 * 1024;
+const LARGE_FRAME_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Reads a frame in the first format if it was not read in the present one. A mesh of the lowest level has no such frames.
 ///
 /// # Errors
 /// The frame is in neither format. The error is that of the current one.
-pub fn or_first<First, Now>(
-    read: Result<Now, DecodeError>,
+pub fn or_format_v1<V1, Current>(
+    read: Result<Current, DecodeError>,
     frame: &[u8],
-) -> Result<Now, DecodeError>
+) -> Result<Current, DecodeError>
 where
-    First: DeserializeOwned + Into<Now>,
+    V1: DeserializeOwned + Into<Current>,
 {
     read.or_else(|error| {
-        let first = (readable() >= Level::THIRD).then(|| decode_large::<First>(frame).ok());
+        let first = (readable_level() >= Level::THIRD).then(|| decode_large::<V1>(frame).ok());
         first.flatten().map(Into::into).ok_or(error)
     })
 }
@@ -167,13 +167,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_comes_back() {
+    fn value_round_trips() {
         let value = (7u64, "web".to_string(), vec![1u8, 2, 3]);
         assert_eq!(decode::<(u64, String, Vec<u8>)>(&encode(&value)), Ok(value));
     }
 
     #[test]
-    fn other_versions_leftovers_and_stubs_are_refused() {
+    fn unknown_versions_trailing_bytes_and_truncated_frames_are_rejected() {
         let mut bytes = encode(&7u64);
         assert_eq!(decode::<u64>(&[]), Err(DecodeError::Empty));
         bytes.push(0);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
-    enum Grown {
+    enum ExtendedEnum {
         Old(u8, #[serde(with = "Field::<3>")] Option<u8>, u8),
         Carrier(#[serde(with = "InnerFrame")] Vec<u8>),
         New(#[serde(with = "Variant::<3>")] u8),
@@ -196,26 +196,26 @@ mod tests {
     #[test]
     fn a_value_has_its_old_form_until_it_uses_something_new() {
         let forms: [(_, &[u8]); 5] = [
-            (Grown::Old(7, None, 8), &[1, 0, 7, 8]),
-            (Grown::Old(7, Some(9), 8), &[3, 0, 7, 1, 9, 8]),
-            (Grown::New(7), &[3, 2, 7]),
-            (Grown::Carrier(vec![1, 5]), &[1, 1, 2, 1, 5]),
-            (Grown::Carrier(vec![3, 5]), &[3, 1, 2, 3, 5]),
+            (ExtendedEnum::Old(7, None, 8), &[1, 0, 7, 8]),
+            (ExtendedEnum::Old(7, Some(9), 8), &[3, 0, 7, 1, 9, 8]),
+            (ExtendedEnum::New(7), &[3, 2, 7]),
+            (ExtendedEnum::Carrier(vec![1, 5]), &[1, 1, 2, 1, 5]),
+            (ExtendedEnum::Carrier(vec![3, 5]), &[3, 1, 2, 3, 5]),
         ];
         for (value, form) in forms {
             assert_eq!(encode(&value), form);
-            let by_old_daemon = as_of(Level::LOWEST, || decode::<Grown>(form));
+            let by_old_daemon = with_readable_level(Level::LOWEST, || decode::<ExtendedEnum>(form));
             assert_eq!(by_old_daemon.is_ok(), form[0] == 1, "{value:?}");
             assert_eq!(decode(form), Ok(value));
         }
-        assert!(decode::<Grown>(&[1, 2, 7]).is_err(), "a new variant in an old frame");
+        assert!(decode::<ExtendedEnum>(&[1, 2, 7]).is_err(), "a new variant in an old frame");
     }
 
     #[test]
     fn a_version_byte_that_the_value_does_not_need_is_refused() {
-        let raised = encode_from(Level::THIRD, &7u64);
+        let raised = encode_with_min_level(Level::THIRD, &7u64);
         assert!(matches!(decode::<u64>(&raised), Err(DecodeError::Malformed(_))));
-        assert_eq!(decode_raised::<u64>(&raised), Ok(7));
+        assert_eq!(decode_with_min_level::<u64>(&raised), Ok(7));
     }
 
     #[test]

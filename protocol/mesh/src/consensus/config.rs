@@ -22,11 +22,11 @@ pub const HEARTBEAT_TICKS: usize = 2;
 pub const TICKS_PER_WAKE_MAX: u64 = ELECTION_TICKS as u64;
 
 /// Silence after which a voter counts as not recently active.
-pub const ACTIVE_WITHIN: Duration = Duration::from_secs(2);
+pub const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Ticks that a follower has to fetch a snapshot before the leader offers one again. Without this limit, a lost offer
 /// would leave the follower stuck forever.
-pub const SNAPSHOT_PATIENCE_TICKS: u32 = 300;
+pub const SNAPSHOT_TIMEOUT_TICKS: u32 = 300;
 
 /// Bytes of commands in one append message. A single larger command is still sent.
 pub const APPEND_BYTES: u64 = 256 * 1024;
@@ -53,16 +53,16 @@ pub const SNAPSHOT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Messages and batches that may wait for the disk before a voter ignores new messages. Otherwise a disk that hangs
 /// would fill the memory with answers.
-pub const HELD_MAX: usize = 4_096;
+pub const OUTBOX_MAX: usize = 4_096;
 
 /// Voters and learners in one membership.
 pub const MEMBERS_MAX: usize = 64;
 
 /// Voters remembered, past members included. A voter that was away then recognizes its successors, and a removed one
 /// still gets an answer.
-pub const BOOK_MAX: usize = 256;
+pub const VOTER_ADDRESSES_MAX: usize = 256;
 
-/// A leader takes no more proposals if its log is this many times longer than `snapshot_every`.
+/// A leader takes no more proposals if its log is this many times longer than `snapshot_interval`.
 pub const TAIL_FACTOR: u64 = 4;
 
 /// Settings that the owner of a voter chooses.
@@ -71,9 +71,9 @@ pub struct VoterConfig {
     /// Seed of the election timeouts. Two voters may share it, because their ids are mixed in.
     pub seed: u64,
     /// Entries between two snapshots.
-    pub snapshot_every: u64,
+    pub snapshot_interval: u64,
     /// Entries kept before a snapshot, so that a voter that is slightly behind needs no snapshot.
-    pub keep_behind: u64,
+    pub retained_entries: u64,
 }
 
 impl VoterConfig {
@@ -85,12 +85,12 @@ impl VoterConfig {
     /// Takes a snapshot every `tail` entries, and keeps a quarter as many before it.
     pub fn with_tail(seed: u64, tail: usize) -> Self {
         let tail = tail as u64;
-        Self { seed, snapshot_every: tail, keep_behind: tail / 4 }
+        Self { seed, snapshot_interval: tail, retained_entries: tail / 4 }
     }
 
     /// Returns the number of entries in memory at which a leader takes no more proposals.
     pub(super) fn tail_max(&self) -> u64 {
-        self.snapshot_every.saturating_mul(TAIL_FACTOR).saturating_add(self.keep_behind)
+        self.snapshot_interval.saturating_mul(TAIL_FACTOR).saturating_add(self.retained_entries)
     }
 
     /// Converts to the configuration of raft-rs. Pre-vote and the quorum check keep an isolated voter from disturbing

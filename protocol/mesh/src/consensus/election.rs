@@ -11,13 +11,13 @@ use baton_base::rng::Rng;
 /// Draws the election timeouts of one voter from the seed, the voter's id, the term and the attempts since its start.
 /// Counting attempts gives two survivors different timeouts even in the same term.
 #[derive(Debug)]
-pub(super) struct Election {
+pub(super) struct ElectionTimeout {
     seed: u64,
     attempts: u64,
     drawn: Option<((u64, u64), usize)>,
 }
 
-impl Election {
+impl ElectionTimeout {
     pub(super) fn new(seed: u64, voter: VoterId) -> Self {
         // An odd factor spreads the ids over the whole seed.
         let seed = seed ^ voter.0.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -25,12 +25,12 @@ impl Election {
     }
 
     /// Counts an expired timeout, so that the next one is drawn anew.
-    pub(super) fn tried(&mut self) {
+    pub(super) fn count_attempt(&mut self) {
         self.attempts += 1;
     }
 
     /// Overwrites the timeout of raft-rs with ours.
-    pub(super) fn set<S: Storage>(&mut self, node: &mut RawNode<S>) {
+    pub(super) fn apply_to<S: Storage>(&mut self, node: &mut RawNode<S>) {
         let ticks = self.ticks(node.raft.term);
         node.raft.set_randomized_election_timeout(ticks);
     }
@@ -55,11 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn draws_repeat_and_differ_between_voters_and_attempts() {
+    fn timeouts_are_reproducible_and_differ_between_voters_and_attempts() {
         let draws = |voter| {
-            let mut election = Election::new(7, VoterId(voter));
+            let mut election = ElectionTimeout::new(7, VoterId(voter));
             let draw = |_| {
-                election.tried();
+                election.count_attempt();
                 election.ticks(3)
             };
             (0..32).map(draw).collect::<Vec<_>>()

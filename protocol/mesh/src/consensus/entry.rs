@@ -45,7 +45,7 @@ impl LogEntry {
     }
 
     /// Returns whether a peer may send an entry of this size.
-    pub(super) fn is_bounded(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         self.command_bytes() <= COMMAND_BYTES_MAX
     }
 
@@ -90,7 +90,7 @@ mod tests {
     use baton_base::id::{NodeId, VoterId};
 
     #[test]
-    fn entries_come_back_from_the_library_as_they_went_in() {
+    fn entries_round_trip_through_raft_rs() {
         let changes = [
             VoterChange::Found { voter: VoterId(1), node: NodeId([1; 32]) },
             VoterChange::AddLearner { voter: VoterId(7), node: NodeId([7; 32]) },

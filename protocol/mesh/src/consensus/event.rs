@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::message::VoterMessage;
 use super::voter_set::{VoterChangeError, VoterSet};
-use baton_base::disk::{Batch, Token};
+use baton_base::disk::{WriteBatch, WriteToken};
 use baton_base::id::{ChunkHash, LogIndex, NodeId, Term, VoterId};
 
 /// Input of a voter.
@@ -28,14 +28,14 @@ pub enum Input {
         message: VoterMessage,
     },
     /// A batch is durable, and so are all batches before it.
-    Persisted(Token),
+    Persisted(WriteToken),
     /// A connection to this node opened, which begins a new session.
     PeerConnected(NodeId),
     /// The connection to this node was lost, perhaps with messages in it.
     PeerLost(NodeId),
     /// Nodes on which voters live, according to the fleet's roster. A voter that is new or was away learns the ids of
     /// the others only from this.
-    Introduce(BTreeMap<VoterId, NodeId>),
+    VoterAddresses(BTreeMap<VoterId, NodeId>),
     /// Adds this node as a learner, under an id that no voter has ever had.
     AddLearner {
         /// Id of the new voter.
@@ -50,21 +50,21 @@ pub enum Input {
         /// Voters or learners to remove.
         remove: Vec<VoterId>,
     },
-    /// Answer to [`Output::WantSnapshot`].
+    /// Answer to [`Output::CreateSnapshot`].
     SnapshotReady {
         /// Index from the request.
         index: LogIndex,
         /// State machine right after that entry.
         data: Vec<u8>,
     },
-    /// Answer to [`Output::NeedSnapshot`].
+    /// Answer to [`Output::FetchSnapshot`].
     SnapshotFetched {
         /// Index from the request.
         index: LogIndex,
         /// Snapshot bytes, not verified yet.
         data: Vec<u8>,
     },
-    /// The bytes requested by [`Output::NeedSnapshot`] could not be fetched.
+    /// The bytes requested by [`Output::FetchSnapshot`] could not be fetched.
     SnapshotFailed {
         /// Index from the request.
         index: LogIndex,
@@ -75,7 +75,7 @@ pub enum Input {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Writes a batch. [`Input::Persisted`] confirms it once it is durable. Batches are written in order.
-    Persist(Batch),
+    Persist(WriteBatch),
     /// Sends a message. Everything that it depends on is durable.
     Send {
         /// Node on which the receiving voter lives.
@@ -97,21 +97,21 @@ pub enum Output {
         /// The caller's handle.
         handle: u64,
         /// The reason.
-        reason: Rejection,
+        reason: ProposalRejection,
         /// Node of the current leader, if known.
         leader: Option<NodeId>,
     },
     /// The membership change was not proposed. A proposed change gets no answer: it is made once [`Output::Committed`]
     /// hands out its entry.
-    Refused(VoterChangeError),
+    ChangeRejected(VoterChangeError),
     /// Requests a snapshot of the state machine right after this entry, the last one handed out. A state machine that
     /// has already received later entries another way does not answer, and is asked again later.
-    WantSnapshot {
+    CreateSnapshot {
         /// Index of the entry.
         at: LogIndex,
     },
     /// Fetches the latest snapshot of another node.
-    NeedSnapshot {
+    FetchSnapshot {
         /// Node that has the snapshot.
         from: NodeId,
         /// Last entry in the snapshot.
@@ -122,7 +122,7 @@ pub enum Output {
         length: u64,
     },
     /// Replaces the state of the state machine by a snapshot.
-    Install {
+    InstallSnapshot {
         /// Last entry in the snapshot.
         index: LogIndex,
         /// Membership at that entry.
@@ -132,8 +132,8 @@ pub enum Output {
     },
     /// The role has changed.
     Role(VoterRole),
-    /// An unknown voter sent a message. If the roster lists it, the owner answers with [`Input::Introduce`].
-    Stranger {
+    /// An unknown voter sent a message. If the roster lists it, the owner answers with [`Input::VoterAddresses`].
+    UnknownVoter {
         /// Voter named as the sender.
         voter: VoterId,
         /// The sending node.
@@ -173,7 +173,7 @@ pub enum VoterRole {
 
 /// Why a proposal is not in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Rejection {
+pub enum ProposalRejection {
     /// Only the leader accepts proposals.
     #[error("this voter is not the leader")]
     NotLeader,
@@ -193,9 +193,9 @@ pub enum Rejection {
 
 /// Why a message was dropped. Each reason has a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Dropped {
+pub enum DropReason {
     /// The voter named as the sender is unknown.
-    Stranger,
+    UnknownSender,
     /// The sending voter lives on another node.
     Forged,
     /// The message is for another voter.
@@ -203,13 +203,13 @@ pub enum Dropped {
     /// The message is too large.
     Oversize,
     /// The parts of the message are inconsistent.
-    Unsound,
+    Inconsistent,
     /// The message is older than one before it.
     Stale,
     /// A snapshot is being installed, or too much is waiting for the disk.
-    NotNow,
+    Busy,
     /// Snapshot data that was not requested, or that does not match the request.
-    Unasked,
+    Unrequested,
     /// The node of the receiving voter is unknown.
     NoAddress,
 }
@@ -219,8 +219,8 @@ pub enum Dropped {
 pub struct ReplicationProgress {
     /// Last entry that the member is known to have on disk.
     pub matched: LogIndex,
-    /// Whether the member sent a message within [`ACTIVE_WITHIN`](super::ACTIVE_WITHIN).
+    /// Whether the member sent a message within [`ACTIVITY_TIMEOUT`](super::ACTIVITY_TIMEOUT).
     pub recently_active: bool,
     /// Whether the member is the leader itself.
-    pub leads: bool,
+    pub is_leader: bool,
 }

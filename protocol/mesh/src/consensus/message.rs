@@ -30,7 +30,7 @@ pub struct VoterMessage {
 
 /// Index of a log entry and its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Position {
+pub(super) struct LogPosition {
     pub index: u64,
     pub term: u64,
 }
@@ -53,7 +53,7 @@ pub struct SnapshotMeta {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum MessageBody {
     Append {
-        previous: Position,
+        previous: LogPosition,
         commit: u64,
         entries: Vec<LogEntry>,
     },
@@ -63,19 +63,19 @@ pub(super) enum MessageBody {
     },
     AppendRejected {
         index: u64,
-        hint: Position,
+        hint: LogPosition,
         commit: u64,
     },
     RequestVote {
         trial: bool,
         transfer: bool,
-        last: Position,
-        commit: Position,
+        last: LogPosition,
+        commit: LogPosition,
     },
     Vote {
         trial: bool,
         granted: bool,
-        commit: Position,
+        commit: LogPosition,
     },
     Heartbeat {
         commit: u64,
@@ -93,7 +93,7 @@ pub(super) enum MessageBody {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoterPromise {
     /// The sender has the log up to this index.
-    Holds(LogIndex),
+    HasLog(LogIndex),
     /// The sender has voted for this voter in this term, and for no other.
     Voted(VoterId),
 }
@@ -107,7 +107,7 @@ impl VoterMessage {
     /// Returns the promise in this message, if any.
     pub fn promise(&self) -> Option<VoterPromise> {
         match &self.body {
-            MessageBody::Appended { index, .. } => Some(VoterPromise::Holds(LogIndex(*index))),
+            MessageBody::Appended { index, .. } => Some(VoterPromise::HasLog(LogIndex(*index))),
             MessageBody::Vote { trial: false, granted: true, .. } => {
                 Some(VoterPromise::Voted(self.to))
             }
@@ -117,13 +117,13 @@ impl VoterMessage {
     }
 
     /// Returns whether the message is within the size limits for peers.
-    pub(super) fn is_bounded(&self) -> bool {
+    pub(super) fn is_within_limits(&self) -> bool {
         match &self.body {
             MessageBody::Append { entries, .. } => {
                 let bytes: usize = entries.iter().map(LogEntry::command_bytes).sum();
                 entries.len() <= APPEND_ENTRIES_MAX
                     && bytes <= CONTROL_FRAME_BYTES_MAX
-                    && entries.iter().all(LogEntry::is_bounded)
+                    && entries.iter().all(LogEntry::is_within_limits)
             }
             MessageBody::Snapshot(meta) => meta.length <= SNAPSHOT_BYTES_MAX,
             _ => true,
@@ -131,7 +131,7 @@ impl VoterMessage {
     }
 
     /// Returns whether the parts are consistent, so that arithmetic on them in raft-rs is safe.
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_consistent(&self) -> bool {
         match &self.body {
             MessageBody::Append { previous, entries, .. } => {
                 let follows = |(offset, entry): (u64, &LogEntry)| {
@@ -140,7 +140,7 @@ impl VoterMessage {
                 };
                 (1..).zip(entries).all(follows)
             }
-            MessageBody::Snapshot(meta) => meta.index > LogIndex(0) && meta.members.is_sound(),
+            MessageBody::Snapshot(meta) => meta.index > LogIndex(0) && meta.members.is_consistent(),
             _ => true,
         }
     }
@@ -182,11 +182,11 @@ impl VoterMessage {
                 if *trial { MessageType::MsgRequestPreVote } else { MessageType::MsgRequestVote }
             }
             MessageBody::Vote { trial: true, granted, commit } => {
-                vote(&mut raft, *granted, *commit);
+                set_vote(&mut raft, *granted, *commit);
                 MessageType::MsgRequestPreVoteResponse
             }
             MessageBody::Vote { trial: false, granted, commit } => {
-                vote(&mut raft, *granted, *commit);
+                set_vote(&mut raft, *granted, *commit);
                 MessageType::MsgRequestVoteResponse
             }
             MessageBody::Heartbeat { commit } => {
@@ -212,12 +212,12 @@ impl VoterMessage {
 impl MessageBody {
     /// Converts a message of raft-rs; `None` for kinds that are never sent to another voter.
     pub(super) fn from_raft(raft: &RaftMessage) -> Option<Self> {
-        let commit = Position { index: raft.commit, term: raft.commit_term };
-        let place = Position { index: raft.index, term: raft.log_term };
+        let commit = LogPosition { index: raft.commit, term: raft.commit_term };
+        let position = LogPosition { index: raft.index, term: raft.log_term };
         let kind = raft.get_msg_type();
         Some(match kind {
             MessageType::MsgAppend => Self::Append {
-                previous: place,
+                previous: position,
                 commit: raft.commit,
                 entries: raft
                     .entries
@@ -228,7 +228,7 @@ impl MessageBody {
             },
             MessageType::MsgAppendResponse if raft.reject => Self::AppendRejected {
                 index: raft.index,
-                hint: Position { index: raft.reject_hint, term: raft.log_term },
+                hint: LogPosition { index: raft.reject_hint, term: raft.log_term },
                 commit: raft.commit,
             },
             MessageType::MsgAppendResponse => {
@@ -237,7 +237,7 @@ impl MessageBody {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => Self::RequestVote {
                 trial: kind == MessageType::MsgRequestPreVote,
                 transfer: raft.context == CAMPAIGN_TRANSFER,
-                last: place,
+                last: position,
                 commit,
             },
             MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
@@ -255,7 +255,7 @@ impl MessageBody {
     }
 }
 
-fn vote(raft: &mut RaftMessage, granted: bool, commit: Position) {
+fn set_vote(raft: &mut RaftMessage, granted: bool, commit: LogPosition) {
     raft.reject = !granted;
     raft.commit = commit.index;
     raft.commit_term = commit.term;
@@ -277,7 +277,7 @@ impl SnapshotMeta {
     }
 
     /// Returns whether `data` has this length and hash.
-    pub(super) fn fits(&self, data: &[u8]) -> bool {
+    pub(super) fn matches(&self, data: &[u8]) -> bool {
         data.len() as u64 == self.length && blake3::hash(data).as_bytes() == &self.hash.0
     }
 }
@@ -287,16 +287,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_library_says_comes_back_to_it_unchanged() {
-        let place = Position { index: 7, term: 2 };
+    fn messages_round_trip_through_raft_rs() {
+        let position = LogPosition { index: 7, term: 2 };
         let bodies = [
-            MessageBody::Append { previous: place, commit: 6, entries: vec![] },
+            MessageBody::Append { previous: position, commit: 6, entries: vec![] },
             MessageBody::Appended { index: 7, commit: 6 },
-            MessageBody::AppendRejected { index: 9, hint: place, commit: 6 },
-            MessageBody::RequestVote { trial: true, transfer: false, last: place, commit: place },
-            MessageBody::RequestVote { trial: false, transfer: true, last: place, commit: place },
-            MessageBody::Vote { trial: true, granted: false, commit: place },
-            MessageBody::Vote { trial: false, granted: true, commit: place },
+            MessageBody::AppendRejected { index: 9, hint: position, commit: 6 },
+            MessageBody::RequestVote {
+                trial: true,
+                transfer: false,
+                last: position,
+                commit: position,
+            },
+            MessageBody::RequestVote {
+                trial: false,
+                transfer: true,
+                last: position,
+                commit: position,
+            },
+            MessageBody::Vote { trial: true, granted: false, commit: position },
+            MessageBody::Vote { trial: false, granted: true, commit: position },
             MessageBody::Heartbeat { commit: 6 },
             MessageBody::HeartbeatReply { commit: 6 },
             MessageBody::TimeoutNow,

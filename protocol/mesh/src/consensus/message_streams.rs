@@ -11,7 +11,7 @@ use baton_base::id::{NodeId, VoterId};
 /// Streams from and to one voter.
 #[derive(Debug)]
 pub(super) struct MessageStreams {
-    current: u64,
+    current_session: u64,
     sent: BTreeMap<NodeId, (u64, u64)>,
     received: BTreeMap<VoterId, (u64, u64)>,
 }
@@ -19,18 +19,18 @@ pub(super) struct MessageStreams {
 impl MessageStreams {
     /// Creates the streams of a voter. `starts` counts its starts and is stored on disk.
     pub(super) fn new(starts: u64) -> Self {
-        Self { current: starts << 32, sent: BTreeMap::new(), received: BTreeMap::new() }
+        Self { current_session: starts << 32, sent: BTreeMap::new(), received: BTreeMap::new() }
     }
 
     /// Starts a new session for messages to `node`.
-    pub(super) fn connected(&mut self, node: NodeId) {
-        self.current += 1;
+    pub(super) fn start_session(&mut self, node: NodeId) {
+        self.current_session += 1;
         self.sent.remove(&node);
     }
 
     /// Returns the session and number of the next message to `node`.
     pub(super) fn next(&mut self, node: NodeId) -> (u64, u64) {
-        let stream = self.sent.entry(node).or_insert((self.current, 0));
+        let stream = self.sent.entry(node).or_insert((self.current_session, 0));
         stream.1 += 1;
         *stream
     }
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_late_is_dropped_and_a_new_connection_outranks_the_old() {
+    fn late_messages_are_dropped_and_a_new_session_supersedes_the_old() {
         let node = NodeId([1; 32]);
         let mut sender = MessageStreams::new(1);
         let first = sender.next(node);
         let second = sender.next(node);
-        sender.connected(node);
+        sender.start_session(node);
         let third = sender.next(node);
-        let reborn = MessageStreams::new(2).next(node);
+        let restarted = MessageStreams::new(2).next(node);
 
         let mut receiver = MessageStreams::new(1);
         let mut accept = |(session, number)| receiver.accept(VoterId(1), session, number);
@@ -71,7 +71,7 @@ mod tests {
         assert!(!accept(first) && !accept(second));
         assert!(accept(third));
         assert!(!accept(second));
-        assert!(accept(reborn));
+        assert!(accept(restarted));
         assert!(!accept(third));
     }
 }

@@ -8,20 +8,20 @@
 //! - A panic in raft-rs ends the voter, not the node.
 
 mod config;
+mod disk_records;
 mod election;
 mod entry;
 mod event;
-mod farewell;
-mod lead;
+mod leader;
 mod message;
 mod message_streams;
 mod outbox;
 mod peers;
 mod raft_types;
 mod ready;
+mod removed_voter;
 mod snapshot;
 mod storage;
-mod stored;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -30,15 +30,15 @@ mod voter_addresses;
 mod voter_set;
 
 pub use config::{
-    ACTIVE_WITHIN, ELECTION_TICKS, HEARTBEAT_TICKS, SNAPSHOT_BYTES_MAX, TICK, VoterConfig,
+    ACTIVITY_TIMEOUT, ELECTION_TICKS, HEARTBEAT_TICKS, SNAPSHOT_BYTES_MAX, TICK, VoterConfig,
 };
+pub use disk_records::{DurableVoterState, RestoreError};
 pub use entry::LogEntry;
 pub use event::{
-    CommittedEntry, Dropped, Input, Output, Rejection, ReplicationProgress, VoterRole,
+    CommittedEntry, DropReason, Input, Output, ProposalRejection, ReplicationProgress, VoterRole,
 };
-pub use farewell::Farewell;
 pub use message::{SnapshotMeta, VoterMessage, VoterPromise};
-pub use stored::{Kept, RestoreError};
+pub use removed_voter::RemovedVoter;
 pub use takeover::TakeoverStart;
 pub use voter::Voter;
 pub use voter_set::{VoterChangeError, VoterSet};

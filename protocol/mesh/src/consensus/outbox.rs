@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::config::HELD_MAX;
+use super::config::OUTBOX_MAX;
 use super::message::SnapshotMeta;
 use super::raft_types::{RaftEntry, RaftMessage};
-use baton_base::disk::{Batch, Token, Write};
+use baton_base::disk::{Write, WriteBatch, WriteToken};
 
 /// Step whose effects are not durable yet.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(super) struct PendingStep {
 /// Waiting steps, oldest first, each with the token of its batch.
 #[derive(Debug)]
 pub(super) struct Outbox {
-    waiting: VecDeque<(Token, PendingStep)>,
+    waiting: VecDeque<(WriteToken, PendingStep)>,
     next_token: u64,
     durable_term: u64,
 }
@@ -44,11 +44,11 @@ impl Outbox {
     /// Returns whether so much is waiting that the voter should ignore new messages.
     pub(super) fn is_full(&self) -> bool {
         let messages: usize = self.waiting.iter().map(|(_, step)| step.messages.len()).sum();
-        messages + self.waiting.len() >= HELD_MAX
+        messages + self.waiting.len() >= OUTBOX_MAX
     }
 
     /// Returns whether a snapshot is being written to disk.
-    pub(super) fn installs(&self) -> bool {
+    pub(super) fn is_installing_snapshot(&self) -> bool {
         self.waiting.iter().any(|(_, step)| step.install.is_some())
     }
 
@@ -65,11 +65,11 @@ impl Outbox {
     }
 
     /// Adds a step that waits for `writes`, and returns them as a batch.
-    pub(super) fn push(&mut self, step: PendingStep, writes: Vec<Write>) -> Batch {
-        let token = Token(self.next_token);
+    pub(super) fn push(&mut self, step: PendingStep, writes: Vec<Write>) -> WriteBatch {
+        let token = WriteToken(self.next_token);
         self.next_token += 1;
         self.waiting.push_back((token, step));
-        Batch { token, writes }
+        WriteBatch { token, writes }
     }
 
     /// Adds a step without writes, which completes together with the step before it. Returns the step if none is
@@ -84,8 +84,8 @@ impl Outbox {
     }
 
     /// Takes the steps that are complete once `token` is durable, oldest first.
-    pub(super) fn confirm(&mut self, token: Token) -> Vec<PendingStep> {
-        let done = self.waiting.iter().take_while(|(own, _)| *own <= token).count();
+    pub(super) fn confirm(&mut self, token: WriteToken) -> Vec<PendingStep> {
+        let done = self.waiting.iter().take_while(|(step_token, _)| *step_token <= token).count();
         let done: Vec<PendingStep> = self.waiting.drain(..done).map(|(_, step)| step).collect();
         for step in &done {
             self.durable_term = self.durable_term.max(step.term);
@@ -97,11 +97,11 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use baton_base::disk::Key;
+    use baton_base::disk::DiskKey;
 
     #[test]
     fn steps_wait_for_their_batch_and_all_before_it() {
-        let write = || vec![(Key::HardState, None)];
+        let write = || vec![(DiskKey::HardState, None)];
         let step = |term, ready| PendingStep { term, ready: Some(ready), ..PendingStep::default() };
         let mut outbox = Outbox::new(0);
         assert!(outbox.join(step(1, 1)).is_some());

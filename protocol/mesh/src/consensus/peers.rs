@@ -1,7 +1,7 @@
 //! Messages from other voters, and lost connections to them.
 
 use super::config::TERM_STEP_MAX;
-use super::event::{Dropped, Output};
+use super::event::{DropReason, Output};
 use super::message::{MessageBody, VoterMessage};
 use super::raft_types::SnapshotStatus;
 use super::voter::Voter;
@@ -9,16 +9,16 @@ use baton_base::id::{NodeId, VoterId};
 
 impl Voter {
     pub(super) fn receive(&mut self, from: NodeId, message: VoterMessage) {
-        if let Err(reason) = self.admit(from, &message) {
-            self.count(reason);
-            if reason == Dropped::Stranger {
-                self.push(Output::Stranger { voter: message.from, node: from });
+        if let Err(reason) = self.validate(from, &message) {
+            self.count_dropped(reason);
+            if reason == DropReason::UnknownSender {
+                self.push(Output::UnknownVoter { voter: message.from, node: from });
             }
             return;
         }
         let voter = message.from;
         if self.members.node(voter).is_some() {
-            self.heard.insert(voter, self.now);
+            self.last_heard.insert(voter, self.now);
         }
         match &message.body {
             MessageBody::SnapshotLost => {
@@ -32,29 +32,29 @@ impl Voter {
     }
 
     /// Checks a message. A node may speak only for the voters that live on it.
-    fn admit(&mut self, from: NodeId, message: &VoterMessage) -> Result<(), Dropped> {
-        let home = self.addresses.node(message.from).ok_or(Dropped::Stranger)?;
-        if home != from || message.from == self.id {
-            return Err(Dropped::Forged);
+    fn validate(&mut self, from: NodeId, message: &VoterMessage) -> Result<(), DropReason> {
+        let voter_node = self.addresses.node(message.from).ok_or(DropReason::UnknownSender)?;
+        if voter_node != from || message.from == self.id {
+            return Err(DropReason::Forged);
         }
         if message.to != self.id {
-            return Err(Dropped::WrongRecipient);
+            return Err(DropReason::WrongRecipient);
         }
-        if !message.is_bounded() {
-            return Err(Dropped::Oversize);
+        if !message.is_within_limits() {
+            return Err(DropReason::Oversize);
         }
-        if !message.is_sound() || !self.is_possible(from, message) {
-            return Err(Dropped::Unsound);
+        if !message.is_consistent() || !self.is_plausible(from, message) {
+            return Err(DropReason::Inconsistent);
         }
         if !self.streams.accept(message.from, message.session, message.number) {
-            return Err(Dropped::Stale);
+            return Err(DropReason::Stale);
         }
         if self.outbox.is_full() {
-            return Err(Dropped::NotNow);
+            return Err(DropReason::Busy);
         }
         // To start an election, raft-rs reads log entries that the pending snapshot has already replaced.
-        if message.body == MessageBody::TimeoutNow && self.outbox.installs() {
-            return Err(Dropped::NotNow);
+        if message.body == MessageBody::TimeoutNow && self.outbox.is_installing_snapshot() {
+            return Err(DropReason::Busy);
         }
         Ok(())
     }
@@ -63,14 +63,14 @@ impl Voter {
     ///
     /// raft-rs treats a message of term 0 as its own, and panics at a commit index beyond the end of its log. The panic
     /// is wanted if a voter sent the index: this log has then lost entries, and its voter must be replaced.
-    fn is_possible(&self, from: NodeId, message: &VoterMessage) -> bool {
+    fn is_plausible(&self, from: NodeId, message: &VoterMessage) -> bool {
         let (raft, term) = (&self.raft.raft, message.term);
         let highest = raft.term.saturating_add(TERM_STEP_MAX);
         let beyond = match message.body {
             MessageBody::Heartbeat { commit } => commit > raft.raft_log.last_index(),
             _ => false,
         };
-        (1..=highest).contains(&term) && (!beyond || self.members.elects(from))
+        (1..=highest).contains(&term) && (!beyond || self.members.has_vote(from))
     }
 
     /// Passes a message to raft-rs.
@@ -78,7 +78,7 @@ impl Voter {
         let raft = match message.to_raft() {
             Ok(Some(raft)) => raft,
             Ok(None) => return,
-            Err(_) => return self.count(Dropped::Unsound),
+            Err(_) => return self.count_dropped(DropReason::Inconsistent),
         };
         if let Err(error) = self.raft.step(raft) {
             tracing::debug!(voter = %self.id, from = %message.from, %error, "message not taken");
@@ -86,15 +86,15 @@ impl Voter {
     }
 
     /// Tells raft-rs that messages to `node` may be lost.
-    pub(super) fn lost(&mut self, node: NodeId) {
+    pub(super) fn on_peer_lost(&mut self, node: NodeId) {
         for voter in self.addresses.voters_on(node) {
             if voter != self.id {
-                self.unreachable(voter);
+                self.report_unreachable(voter);
             }
         }
     }
 
-    fn unreachable(&mut self, voter: VoterId) {
+    fn report_unreachable(&mut self, voter: VoterId) {
         self.raft.report_unreachable(voter.0);
         self.raft.report_snapshot(voter.0, SnapshotStatus::Failure);
     }

@@ -1,39 +1,39 @@
 //! Processing of each raft-rs step: write, send, apply. This file decides which effect waits for which write.
 
+use super::disk_records::{write_entry, write_hard_state, write_snapshot};
 use super::entry::{EntryBody, LogEntry};
-use super::event::{CommittedEntry, Dropped, Output, Rejection};
+use super::event::{CommittedEntry, DropReason, Output, ProposalRejection};
 use super::message::{MessageBody, SnapshotMeta, VoterMessage};
 use super::outbox::PendingStep;
 use super::raft_types::{INVALID_ID, RaftEntry, RaftMessage, Ready};
-use super::storage::Gone;
-use super::stored::{write_entry, write_hard_state, write_snapshot};
+use super::storage::RemovedEntries;
 use super::voter::Voter;
 use super::voter_set::VoterChange;
-use baton_base::disk::{Key, Token, Write};
+use baton_base::disk::{DiskKey, Write, WriteToken};
 use baton_base::id::{LogIndex, VoterId};
 use baton_base::mutant::{self, Mutant};
 
 impl Voter {
     /// Processes everything that raft-rs has ready.
-    pub(super) fn drain(&mut self) {
-        self.election.set(&mut self.raft);
-        if self.is_founding() {
+    pub(super) fn process_ready(&mut self) {
+        self.election.apply_to(&mut self.raft);
+        if self.is_bootstrapping() {
             return;
         }
         while !self.has_failed() && self.raft.has_ready() {
             self.take_ready();
         }
-        self.arriving = None;
-        self.election.set(&mut self.raft);
+        self.incoming_snapshot = None;
+        self.election.apply_to(&mut self.raft);
         if !self.has_failed() {
-            self.want_snapshot();
-            self.note_role();
+            self.request_snapshot_if_due();
+            self.update_role();
         }
     }
 
     fn take_ready(&mut self) {
         let mut ready = self.raft.ready();
-        let leads = self.leads();
+        let leads = self.is_raft_leader();
         let messages = if leads { ready.take_messages() } else { ready.take_persisted_messages() };
         let mut committed = ready.take_committed_entries();
         let mut step = PendingStep {
@@ -57,8 +57,8 @@ impl Voter {
 
         // A leader may send before its own disk has synced: raft-rs counts the leader only once its entries are
         // durable. Its term must be durable first, though: see `Outbox::durable_term`.
-        let may_speak = leads && !holds_back && self.outbox.durable_term() == step.term;
-        if may_speak || mutant::active(Mutant::SkippedSync) {
+        let may_send = leads && !holds_back && self.outbox.durable_term() == step.term;
+        if may_send || mutant::active(Mutant::SkippedSync) {
             let messages = std::mem::take(&mut step.messages);
             self.send_all(messages);
         }
@@ -73,16 +73,16 @@ impl Voter {
     fn record(&mut self, ready: &Ready, step: &mut PendingStep) -> Option<Vec<Write>> {
         let mut writes = Vec::new();
         if !ready.snapshot().is_empty() {
-            let Some((meta, data)) = self.arriving.take() else {
+            let Some((meta, data)) = self.incoming_snapshot.take() else {
                 self.fail("a snapshot appeared whose bytes were never fetched".to_owned());
                 return None;
             };
-            forget(&mut writes, self.raft.mut_store().install(meta.clone(), data.clone()));
+            delete_entries(&mut writes, self.raft.mut_store().install(meta.clone(), data.clone()));
             writes.push(write_snapshot(&meta, &data));
             step.install = Some((meta, data));
         }
         if !ready.entries().is_empty() {
-            forget(&mut writes, self.raft.mut_store().append(ready.entries()));
+            delete_entries(&mut writes, self.raft.mut_store().append(ready.entries()));
             for entry in ready.entries() {
                 match LogEntry::from_raft(entry) {
                     Ok(entry) => writes.push(write_entry(&entry)),
@@ -107,26 +107,26 @@ impl Voter {
             let batch = self.outbox.push(step, writes);
             self.push(Output::Persist(batch));
         } else if let Some(step) = self.outbox.join(step) {
-            self.done(step);
+            self.complete_step(step);
         }
     }
 
     /// Completes the steps that waited for a durable batch.
-    pub(super) fn persisted(&mut self, token: Token) {
+    pub(super) fn on_persisted(&mut self, token: WriteToken) {
         for step in self.outbox.confirm(token) {
-            self.done(step);
+            self.complete_step(step);
         }
-        if self.is_founding() && self.outbox.is_empty() {
-            self.founded();
+        if self.is_bootstrapping() && self.outbox.is_empty() {
+            self.finish_bootstrap();
         }
     }
 
-    fn done(&mut self, step: PendingStep) {
+    fn complete_step(&mut self, step: PendingStep) {
         let index = step.install.as_ref().map(|(meta, _)| meta.index);
         if let Some((meta, data)) = step.install {
-            self.installed(&meta);
+            self.on_snapshot_installed(&meta);
             let members = meta.members;
-            self.push(Output::Install { index: meta.index, members, snapshot: data });
+            self.push(Output::InstallSnapshot { index: meta.index, members, snapshot: data });
         }
         if let Some(number) = step.ready {
             self.raft.on_persist_ready(number);
@@ -143,12 +143,12 @@ impl Voter {
         self.send_all(step.messages);
     }
 
-    fn installed(&mut self, meta: &SnapshotMeta) {
-        self.adopt(meta.members.clone());
-        self.wanted = None;
+    fn on_snapshot_installed(&mut self, meta: &SnapshotMeta) {
+        self.set_members(meta.members.clone());
+        self.snapshot_request = None;
         let later = self.proposals.split_off(&meta.index.next());
         for (_, handle) in std::mem::replace(&mut self.proposals, later).into_values() {
-            self.reject(handle, Rejection::Unknown);
+            self.reject(handle, ProposalRejection::Unknown);
         }
     }
 
@@ -160,12 +160,12 @@ impl Voter {
 
     fn send(&mut self, raft: &RaftMessage) {
         let Some(body) = MessageBody::from_raft(raft) else { return };
-        self.say(VoterId(raft.to), raft.term, body);
+        self.send_body(VoterId(raft.to), raft.term, body);
     }
 
-    pub(super) fn say(&mut self, to: VoterId, term: u64, body: MessageBody) {
+    pub(super) fn send_body(&mut self, to: VoterId, term: u64, body: MessageBody) {
         let Some(node) = self.addresses.node(to) else {
-            self.count(Dropped::NoAddress);
+            self.count_dropped(DropReason::NoAddress);
             return;
         };
         let (session, number) = self.streams.next(node);
@@ -178,14 +178,14 @@ impl Voter {
             Ok(entry) => entry,
             Err(error) => return self.fail(error.to_string()),
         };
-        let said = match entry.body {
+        let committed = match entry.body {
             EntryBody::Nothing => CommittedEntry::Nothing,
             EntryBody::Command(command) => CommittedEntry::Command(command),
             EntryBody::Change(change) => self.apply_change(&change),
         };
         self.raft.advance_apply_to(entry.index.0);
-        let handle = self.outcome(entry.index, entry.term);
-        self.push(Output::Committed { index: entry.index, entry: said, handle });
+        let handle = self.resolve_proposal(entry.index, entry.term);
+        self.push(Output::Committed { index: entry.index, entry: committed, handle });
     }
 
     /// Applies a membership change, which only now takes effect in raft-rs.
@@ -198,8 +198,8 @@ impl Voter {
                 return CommittedEntry::Nothing;
             }
         };
-        self.adopt(self.members.after(change, &state));
-        if self.leads() && !self.raft.raft.promotable() {
+        self.set_members(self.members.after_change(change, &state));
+        if self.is_raft_leader() && !self.raft.raft.promotable() {
             // Otherwise raft-rs would go on as leader and panic at its next commit.
             let term = self.raft.raft.term;
             self.raft.raft.become_follower(term, INVALID_ID);
@@ -208,12 +208,12 @@ impl Voter {
     }
 
     /// Returns the handle of the local proposal that was committed at `index`, if there is one.
-    fn outcome(&mut self, index: LogIndex, term: u64) -> Option<u64> {
+    fn resolve_proposal(&mut self, index: LogIndex, term: u64) -> Option<u64> {
         let (proposed, handle) = self.proposals.remove(&index)?;
         if proposed == term {
             return Some(handle);
         }
-        self.reject(handle, Rejection::Overwritten);
+        self.reject(handle, ProposalRejection::Overwritten);
         None
     }
 }
@@ -222,7 +222,7 @@ fn is_change(entry: &RaftEntry) -> bool {
     LogEntry::from_raft(entry).is_ok_and(|entry| matches!(entry.body, EntryBody::Change(_)))
 }
 
-/// Adds the deletion of the entries in `gone` to a batch.
-pub(super) fn forget(writes: &mut Vec<Write>, gone: Gone) {
-    writes.extend(gone.map(|index| (Key::Entry(LogIndex(index)), None)));
+/// Adds the deletion of the entries in `removed` to a batch.
+pub(super) fn delete_entries(writes: &mut Vec<Write>, removed: RemovedEntries) {
+    writes.extend(removed.map(|index| (DiskKey::Entry(LogIndex(index)), None)));
 }

@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
-use super::config::SNAPSHOT_PATIENCE_TICKS;
-use super::event::{Dropped, Output};
+use super::config::SNAPSHOT_TIMEOUT_TICKS;
+use super::disk_records::{write_hard_state, write_snapshot};
+use super::event::{DropReason, Output};
 use super::message::{MessageBody, SnapshotMeta, VoterMessage};
 use super::outbox::PendingStep;
 use super::raft_types::{ProgressState, SnapshotStatus};
-use super::ready::forget;
-use super::stored::{write_hard_state, write_snapshot};
+use super::ready::delete_entries;
 use super::voter::Voter;
 use super::voter_set::VoterSet;
 use baton_base::id::{ChunkHash, LogIndex, NodeId, Term, VoterId};
@@ -18,7 +18,7 @@ use baton_base::limits::LOG_TAIL_BYTES;
 
 /// Snapshot requested from the owner, with the term and membership at its index.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct SnapshotRequest {
     index: LogIndex,
     term: u64,
     members: VoterSet,
@@ -26,7 +26,7 @@ pub(super) struct Wanted {
 
 /// Snapshot offered by the leader, while its bytes are being fetched.
 #[derive(Debug)]
-pub(super) struct Fetching {
+pub(super) struct SnapshotFetch {
     meta: SnapshotMeta,
     offer: VoterMessage,
 }
@@ -34,30 +34,32 @@ pub(super) struct Fetching {
 impl Voter {
     /// Returns the latest snapshot, for nodes that fetch its bytes from here.
     pub fn snapshot(&self) -> Option<(&SnapshotMeta, &Arc<[u8]>)> {
-        self.raft.store().latest()
+        self.raft.store().latest_snapshot()
     }
 
     /// Requests a snapshot if the log has grown long, or if the latest one is too old for a member. The state machine
     /// may be ahead of this log and not answer, so each later entry repeats the request. Otherwise the log would fill
     /// up and take no more proposals.
-    pub(super) fn want_snapshot(&mut self) {
+    pub(super) fn request_snapshot_if_due(&mut self) {
         let applied = self.applied();
         let last = self.raft.store().snapshot_index();
-        let long = applied.0.saturating_sub(last.0) >= self.config.snapshot_every;
+        let long = applied.0.saturating_sub(last.0) >= self.config.snapshot_interval;
         let due = long || (applied > last && self.raft.store().bytes() >= LOG_TAIL_BYTES);
         let outdated = self.raft.store().take_outdated() && applied > last;
-        let asked = self.wanted.as_ref().is_some_and(|wanted| wanted.index == applied);
-        if asked || self.outbox.installs() || !(due || outdated) {
+        let requested =
+            self.snapshot_request.as_ref().is_some_and(|wanted| wanted.index == applied);
+        if requested || self.outbox.is_installing_snapshot() || !(due || outdated) {
             return;
         }
         let Ok(term) = self.raft.raft.raft_log.term(applied.0) else { return };
-        self.wanted = Some(Wanted { index: applied, term, members: self.members.clone() });
-        self.push(Output::WantSnapshot { at: applied });
+        self.snapshot_request =
+            Some(SnapshotRequest { index: applied, term, members: self.members.clone() });
+        self.push(Output::CreateSnapshot { at: applied });
     }
 
     pub(super) fn snapshot_ready(&mut self, index: LogIndex, data: Vec<u8>) {
-        let Some(wanted) = self.wanted.take_if(|wanted| wanted.index == index) else {
-            return self.count(Dropped::Unasked);
+        let Some(wanted) = self.snapshot_request.take_if(|wanted| wanted.index == index) else {
+            return self.count_dropped(DropReason::Unrequested);
         };
         let meta = SnapshotMeta {
             index,
@@ -67,8 +69,8 @@ impl Voter {
             length: data.len() as u64,
         };
         let mut writes = vec![write_snapshot(&meta, &data)];
-        let keep = self.config.keep_behind;
-        forget(&mut writes, self.raft.mut_store().compact(meta, data.into(), keep));
+        let keep = self.config.retained_entries;
+        delete_entries(&mut writes, self.raft.mut_store().compact(meta, data.into(), keep));
         // `restore` refuses a snapshot that is newer than the stored commit index.
         writes.push(write_hard_state(&self.raft.raft.hard_state()));
         let term = self.raft.raft.term;
@@ -88,48 +90,48 @@ impl Voter {
         let MessageBody::Snapshot(meta) = &offer.body else { return };
         let meta = meta.clone();
         let (index, hash, length) = (meta.index, meta.hash, meta.length);
-        self.push(Output::NeedSnapshot { from, index, hash, length });
-        self.fetching = Some(Fetching { meta, offer });
+        self.push(Output::FetchSnapshot { from, index, hash, length });
+        self.snapshot_fetch = Some(SnapshotFetch { meta, offer });
     }
 
     pub(super) fn snapshot_fetched(&mut self, index: LogIndex, data: Vec<u8>) {
-        let asked = self.fetching.take_if(|fetching| fetching.meta.index == index);
-        let Some(Fetching { meta, offer }) = asked else {
-            return self.count(Dropped::Unasked);
+        let pending = self.snapshot_fetch.take_if(|fetching| fetching.meta.index == index);
+        let Some(SnapshotFetch { meta, offer }) = pending else {
+            return self.count_dropped(DropReason::Unrequested);
         };
-        if !meta.fits(&data) {
-            self.count(Dropped::Unasked);
-            return self.give_up(&offer);
+        if !meta.matches(&data) {
+            self.count_dropped(DropReason::Unrequested);
+            return self.report_snapshot_lost(&offer);
         }
         // The log may have moved past this snapshot meanwhile. raft-rs then only reports its position.
         if self.must_fetch(offer.term, &meta) {
-            self.arriving = Some((meta, data.into()));
+            self.incoming_snapshot = Some((meta, data.into()));
         }
         self.step(&offer);
     }
 
     pub(super) fn snapshot_failed(&mut self, index: LogIndex) {
-        let asked = self.fetching.take_if(|fetching| fetching.meta.index == index);
-        if let Some(Fetching { offer, .. }) = asked {
-            self.give_up(&offer);
+        let pending = self.snapshot_fetch.take_if(|fetching| fetching.meta.index == index);
+        if let Some(SnapshotFetch { offer, .. }) = pending {
+            self.report_snapshot_lost(&offer);
         }
     }
 
-    fn give_up(&mut self, offer: &VoterMessage) {
-        self.say(offer.from, offer.term, MessageBody::SnapshotLost);
+    fn report_snapshot_lost(&mut self, offer: &VoterMessage) {
+        self.send_body(offer.from, offer.term, MessageBody::SnapshotLost);
     }
 
     /// Reports unanswered snapshot offers as lost, so that raft-rs repeats them.
-    pub(super) fn watch_offers(&mut self) {
-        if !self.leads() {
-            return self.offered.clear();
+    pub(super) fn expire_snapshot_offers(&mut self) {
+        if !self.is_raft_leader() {
+            return self.snapshot_offer_ticks.clear();
         }
         let fetching: Vec<VoterId> = self.fetching_members().collect();
-        self.offered.retain(|voter, _| fetching.contains(voter));
+        self.snapshot_offer_ticks.retain(|voter, _| fetching.contains(voter));
         for voter in fetching {
-            let ticks = self.offered.entry(voter).or_default();
+            let ticks = self.snapshot_offer_ticks.entry(voter).or_default();
             *ticks += 1;
-            if *ticks >= SNAPSHOT_PATIENCE_TICKS {
+            if *ticks >= SNAPSHOT_TIMEOUT_TICKS {
                 *ticks = 0;
                 self.raft.report_snapshot(voter.0, SnapshotStatus::Failure);
             }

@@ -18,9 +18,9 @@ use baton_base::limits::LOG_TAIL_BYTES;
 #[derive(Debug, Default)]
 pub(super) struct LogStore {
     /// Hard state at startup. raft-rs keeps its own copy from then on.
-    start: RaftHardState,
+    initial_hard_state: RaftHardState,
     /// Index and term of the entry before the first one in `entries`.
-    before: (u64, u64),
+    base: (u64, u64),
     entries: VecDeque<RaftEntry>,
     /// Bytes of the commands in `entries`.
     bytes: usize,
@@ -30,25 +30,32 @@ pub(super) struct LogStore {
 }
 
 /// Removed entries, which must be deleted from the disk.
-pub(super) type Gone = RangeInclusive<u64>;
+pub(super) type RemovedEntries = RangeInclusive<u64>;
 
 impl LogStore {
-    /// Creates a store from restored state. `entries` must follow `before` without a gap.
+    /// Creates a store from restored state. `entries` must follow `base` without a gap.
     pub(super) fn new(
         start: RaftHardState,
-        before: (u64, u64),
+        base: (u64, u64),
         entries: VecDeque<RaftEntry>,
         snapshot: Option<(SnapshotMeta, Arc<[u8]>)>,
     ) -> Self {
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
-        Self { start, before, entries, bytes, snapshot, outdated: Cell::new(false) }
+        Self {
+            initial_hard_state: start,
+            base,
+            entries,
+            bytes,
+            snapshot,
+            outdated: Cell::new(false),
+        }
     }
 
     pub(super) fn snapshot_index(&self) -> LogIndex {
         self.snapshot.as_ref().map_or(LogIndex(0), |(meta, _)| meta.index)
     }
 
-    pub(super) fn latest(&self) -> Option<(&SnapshotMeta, &Arc<[u8]>)> {
+    pub(super) fn latest_snapshot(&self) -> Option<(&SnapshotMeta, &Arc<[u8]>)> {
         self.snapshot.as_ref().map(|(meta, data)| (meta, data))
     }
 
@@ -66,16 +73,16 @@ impl LogStore {
     }
 
     fn last(&self) -> u64 {
-        self.before.0 + self.len()
+        self.base.0 + self.len()
     }
 
     /// Appends `entries`, replacing all from the first new index on.
-    pub(super) fn append(&mut self, entries: &[RaftEntry]) -> Gone {
+    pub(super) fn append(&mut self, entries: &[RaftEntry]) -> RemovedEntries {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return RangeInclusive::new(1, 0);
         };
         let old_last = self.last();
-        let keep = first.index.saturating_sub(self.before.0 + 1);
+        let keep = first.index.saturating_sub(self.base.0 + 1);
         let keep = usize::try_from(keep).unwrap_or(usize::MAX).min(self.entries.len());
         let replaced = self.entries.drain(keep..).map(|entry| entry.data.len());
         self.bytes -= replaced.sum::<usize>();
@@ -85,37 +92,41 @@ impl LogStore {
     }
 
     /// Replaces the whole log by a snapshot from the leader.
-    pub(super) fn install(&mut self, meta: SnapshotMeta, data: Arc<[u8]>) -> Gone {
+    pub(super) fn install(&mut self, meta: SnapshotMeta, data: Arc<[u8]>) -> RemovedEntries {
         // The entry at `before` may still be on disk, where `restore` looks for its term. Delete it too.
-        let gone = RangeInclusive::new(self.before.0, self.last());
-        self.before = (meta.index.0, meta.term.0);
+        let removed = RangeInclusive::new(self.base.0, self.last());
+        self.base = (meta.index.0, meta.term.0);
         self.entries.clear();
         self.bytes = 0;
         self.snapshot = Some((meta, data));
-        gone
+        removed
     }
 
     /// Stores a local snapshot and drops entries before it, except the last `keep`, or fewer if they are large.
-    pub(super) fn compact(&mut self, meta: SnapshotMeta, data: Arc<[u8]>, keep: u64) -> Gone {
-        let old = self.before.0;
+    pub(super) fn compact(
+        &mut self,
+        meta: SnapshotMeta,
+        data: Arc<[u8]>,
+        keep: u64,
+    ) -> RemovedEntries {
+        let old = self.base.0;
         let upto = meta.index.0.saturating_sub(keep);
-        while self.before.0 < upto
-            || (self.before.0 < meta.index.0 && self.bytes > LOG_TAIL_BYTES / 4)
+        while self.base.0 < upto || (self.base.0 < meta.index.0 && self.bytes > LOG_TAIL_BYTES / 4)
         {
             let Some(entry) = self.entries.pop_front() else { break };
             self.bytes -= entry.data.len();
-            self.before = (entry.index, entry.term);
+            self.base = (entry.index, entry.term);
         }
         self.snapshot = Some((meta, data));
         // The entry at `before` stays on disk, because `restore` needs its term.
-        RangeInclusive::new(old, self.before.0.saturating_sub(1))
+        RangeInclusive::new(old, self.base.0.saturating_sub(1))
     }
 }
 
 impl Storage for LogStore {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let members = self.snapshot.as_ref().map(|(meta, _)| meta.members.to_raft());
-        Ok(RaftState::new(self.start.clone(), members.unwrap_or_default()))
+        Ok(RaftState::new(self.initial_hard_state.clone(), members.unwrap_or_default()))
     }
 
     fn entries(
@@ -125,13 +136,13 @@ impl Storage for LogStore {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<RaftEntry>> {
-        if low <= self.before.0 {
+        if low <= self.base.0 {
             return Err(RaftError::Store(StorageError::Compacted));
         }
         if high > self.last() + 1 {
             return Err(RaftError::Store(StorageError::Unavailable));
         }
-        let skip = usize::try_from(low - self.before.0 - 1).unwrap_or(usize::MAX);
+        let skip = usize::try_from(low - self.base.0 - 1).unwrap_or(usize::MAX);
         let count = usize::try_from(high.saturating_sub(low)).unwrap_or(usize::MAX);
         let mut entries: Vec<_> = self.entries.iter().skip(skip).take(count).cloned().collect();
         raft::util::limit_size(&mut entries, max_size.into());
@@ -139,19 +150,19 @@ impl Storage for LogStore {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.before.0 {
-            return Ok(self.before.1);
+        if index == self.base.0 {
+            return Ok(self.base.1);
         }
-        if index < self.before.0 {
+        if index < self.base.0 {
             return Err(RaftError::Store(StorageError::Compacted));
         }
-        let place = usize::try_from(index - self.before.0 - 1).unwrap_or(usize::MAX);
-        let entry = self.entries.get(place);
+        let offset = usize::try_from(index - self.base.0 - 1).unwrap_or(usize::MAX);
+        let entry = self.entries.get(offset);
         entry.map(|entry| entry.term).ok_or(RaftError::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.before.0 + 1)
+        Ok(self.base.0 + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {

@@ -4,13 +4,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::config::VoterConfig;
+use super::disk_records::{
+    RestoreError, VoterIdentity, write_entry, write_hard_state, write_snapshot,
+};
 use super::entry::{EntryBody, LogEntry};
 use super::event::Output;
 use super::message::SnapshotMeta;
 use super::outbox::Outbox;
 use super::raft_types::RaftHardState;
 use super::storage::LogStore;
-use super::stored::{Identity, RestoreError, write_entry, write_hard_state, write_snapshot};
 use super::voter::Voter;
 use super::voter_set::VoterSet;
 use baton_base::disk::Write;
@@ -31,7 +33,7 @@ pub struct TakeoverStart {
     /// First command of the new log.
     pub command: Vec<u8>,
     /// Writes that become durable together with the voter, or not at all. They come first.
-    pub with: Vec<Write>,
+    pub extra_writes: Vec<Write>,
 }
 
 impl Voter {
@@ -46,7 +48,7 @@ impl Voter {
         now: Instant,
         state_with: impl FnOnce(&VoterSet) -> Vec<u8>,
     ) -> Result<Self, RestoreError> {
-        let TakeoverStart { voter, node, at, term, command, with } = start;
+        let TakeoverStart { voter, node, at, term, command, extra_writes: with } = start;
         let members = VoterSet { voters: [(voter, node)].into(), ..VoterSet::default() };
         let state: Arc<[u8]> = state_with(&members).into();
         let hash = ChunkHash(*blake3::hash(&state).as_bytes());
@@ -58,10 +60,10 @@ impl Voter {
         let raft_entry =
             entry.to_raft().map_err(|error| RestoreError::Refused(error.to_string()))?;
 
-        let identity = Identity { voter, node, starts: 1 };
+        let identity = VoterIdentity { voter, node, starts: 1 };
         let mut writes = with;
         writes.extend([
-            identity.write(),
+            identity.to_write(),
             write_hard_state(&hard_state),
             write_snapshot(&meta, &state),
             write_entry(&entry),
@@ -69,11 +71,11 @@ impl Voter {
         let snapshot = Some((meta, Arc::clone(&state)));
         let entries = VecDeque::from([raft_entry]);
         let log = LogStore::new(hard_state, (at.0, term.0), entries, snapshot);
-        let mut lone = Self::begin(config, identity, log, now)?;
-        lone.adopt(members.clone());
-        lone.push(Output::Install { index: at, members, snapshot: state });
-        lone.outbox = Outbox::new(0);
-        lone.start_founding(term.0, writes);
-        Ok(lone)
+        let mut sole_voter = Self::from_log(config, identity, log, now)?;
+        sole_voter.set_members(members.clone());
+        sole_voter.push(Output::InstallSnapshot { index: at, members, snapshot: state });
+        sole_voter.outbox = Outbox::new(0);
+        sole_voter.start_bootstrap(term.0, writes);
+        Ok(sole_voter)
     }
 }

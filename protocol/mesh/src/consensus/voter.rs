@@ -8,20 +8,22 @@ use std::sync::Arc;
 use slog::{Discard, Logger, o};
 
 use super::config::{HEARTBEAT_TICKS, TICK, TICKS_PER_WAKE_MAX, VoterConfig};
-use super::election::Election;
+use super::disk_records::{
+    RestoreError, StoredVoter, VoterIdentity, read_stored_voter, write_entry, write_hard_state,
+};
+use super::election::ElectionTimeout;
 use super::entry::{EntryBody, LogEntry};
-use super::event::{Dropped, Input, Output, VoterRole};
+use super::event::{DropReason, Input, Output, VoterRole};
 use super::message::SnapshotMeta;
 use super::message_streams::MessageStreams;
 use super::outbox::{Outbox, PendingStep};
 use super::raft_types::{INVALID_ID, RaftError, RaftHardState, RawNode, StateRole};
-use super::snapshot::{Fetching, Wanted};
+use super::snapshot::{SnapshotFetch, SnapshotRequest};
 use super::storage::LogStore;
-use super::stored::{Identity, RestoreError, StoredVoter, read_all, write_entry, write_hard_state};
 use super::voter_addresses::VoterAddresses;
 use super::voter_set::{VoterChange, VoterSet};
 use baton_base::assertion;
-use baton_base::disk::{Key, Value, Write};
+use baton_base::disk::{DiskKey, DiskValue, Write};
 use baton_base::id::{LogIndex, NodeId, Term, VoterId};
 use baton_base::machine::Machine;
 use baton_base::time::Instant;
@@ -37,7 +39,7 @@ pub struct Voter {
     pub(super) members: VoterSet,
     pub(super) addresses: VoterAddresses,
     pub(super) streams: MessageStreams,
-    pub(super) election: Election,
+    pub(super) election: ElectionTimeout,
     pub(super) outbox: Outbox,
     pub(super) outputs: VecDeque<Output>,
     pub(super) role: VoterRole,
@@ -45,22 +47,22 @@ pub struct Voter {
     last_tick: Instant,
     /// Terms and handles of local proposals, by their index in the log.
     pub(super) proposals: BTreeMap<LogIndex, (u64, u64)>,
-    pub(super) wanted: Option<Wanted>,
-    pub(super) fetching: Option<Fetching>,
+    pub(super) snapshot_request: Option<SnapshotRequest>,
+    pub(super) snapshot_fetch: Option<SnapshotFetch>,
     /// Verified snapshot that is being passed to raft-rs.
-    pub(super) arriving: Option<(SnapshotMeta, Arc<[u8]>)>,
+    pub(super) incoming_snapshot: Option<(SnapshotMeta, Arc<[u8]>)>,
     /// Time of the last message from each voter.
-    pub(super) heard: BTreeMap<VoterId, Instant>,
+    pub(super) last_heard: BTreeMap<VoterId, Instant>,
     /// Number of ticks for which each member has been fetching a snapshot.
-    pub(super) offered: BTreeMap<VoterId, u32>,
-    pub(super) dropped: BTreeMap<Dropped, u64>,
+    pub(super) snapshot_offer_ticks: BTreeMap<VoterId, u32>,
+    pub(super) dropped: BTreeMap<DropReason, u64>,
     phase: VoterPhase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum VoterPhase {
     /// The first entry of a new log is not durable yet.
-    Founding,
+    Bootstrapping,
     Running,
     Failed,
 }
@@ -71,7 +73,7 @@ impl Voter {
     ///
     /// # Errors
     /// `voter` is 0, or raft-rs refuses to start.
-    pub fn found(
+    pub fn bootstrap(
         config: VoterConfig,
         voter: VoterId,
         node: NodeId,
@@ -87,16 +89,16 @@ impl Voter {
         let entries: Result<_, _> = first.iter().map(LogEntry::to_raft).collect();
         let entries = entries.map_err(|error| RestoreError::Refused(error.to_string()))?;
         let state = RaftHardState { term: 1, commit: 1, ..RaftHardState::default() };
-        let identity = Identity { voter, node, starts: 1 };
-        let mut writes = vec![identity.write(), write_hard_state(&state)];
+        let identity = VoterIdentity { voter, node, starts: 1 };
+        let mut writes = vec![identity.to_write(), write_hard_state(&state)];
         writes.extend(first.iter().map(write_entry));
         let log = LogStore::new(state, (0, 0), entries, None);
-        let mut founder = Self::begin(config, identity, log, now)?;
-        founder.start_founding(1, writes);
+        let mut founder = Self::from_log(config, identity, log, now)?;
+        founder.start_bootstrap(1, writes);
         Ok(founder)
     }
 
-    /// Creates a voter on an empty disk. The leader must then add it as a learner. Until [`Input::Introduce`] names the
+    /// Creates a voter on an empty disk. The leader must then add it as a learner. Until [`Input::VoterAddresses`] names the
     /// other voters, it accepts no messages.
     ///
     /// # Errors
@@ -107,9 +109,9 @@ impl Voter {
         node: NodeId,
         now: Instant,
     ) -> Result<Self, RestoreError> {
-        let identity = Identity { voter, node, starts: 1 };
-        let mut joiner = Self::begin(config, identity, LogStore::default(), now)?;
-        joiner.start(0, vec![identity.write()]);
+        let identity = VoterIdentity { voter, node, starts: 1 };
+        let mut joiner = Self::from_log(config, identity, LogStore::default(), now)?;
+        joiner.start(0, vec![identity.to_write()]);
         Ok(joiner)
     }
 
@@ -121,34 +123,34 @@ impl Voter {
     pub fn restore(
         config: VoterConfig,
         now: Instant,
-        stored: &BTreeMap<Key, Value>,
+        stored: &BTreeMap<DiskKey, DiskValue>,
     ) -> Result<Self, RestoreError> {
-        let StoredVoter { identity, term, log, snapshot } = read_all(stored)?;
-        let identity = Identity { starts: identity.starts.saturating_add(1), ..identity };
-        let mut voter = Self::begin(config, identity, log, now)?;
+        let StoredVoter { identity, term, log, snapshot } = read_stored_voter(stored)?;
+        let identity = VoterIdentity { starts: identity.starts.saturating_add(1), ..identity };
+        let mut voter = Self::from_log(config, identity, log, now)?;
         if let Some((meta, data)) = snapshot {
-            voter.adopt(meta.members.clone());
-            voter.push(Output::Install {
+            voter.set_members(meta.members.clone());
+            voter.push(Output::InstallSnapshot {
                 index: meta.index,
                 members: meta.members,
                 snapshot: data,
             });
         }
         voter.outbox = Outbox::new(term);
-        voter.start(term, vec![identity.write()]);
+        voter.start(term, vec![identity.to_write()]);
         Ok(voter)
     }
 
-    pub(super) fn begin(
+    pub(super) fn from_log(
         config: VoterConfig,
-        identity: Identity,
+        identity: VoterIdentity,
         log: LogStore,
         now: Instant,
     ) -> Result<Self, RestoreError> {
-        let raft = build(&config, identity.voter, log)?;
+        let raft = new_raw_node(&config, identity.voter, log)?;
         let mut voter = Self {
             id: identity.voter,
-            election: Election::new(config.seed, identity.voter),
+            election: ElectionTimeout::new(config.seed, identity.voter),
             config,
             raft,
             members: VoterSet::default(),
@@ -160,29 +162,29 @@ impl Voter {
             now,
             last_tick: now,
             proposals: BTreeMap::new(),
-            wanted: None,
-            fetching: None,
-            arriving: None,
-            heard: BTreeMap::new(),
-            offered: BTreeMap::new(),
+            snapshot_request: None,
+            snapshot_fetch: None,
+            incoming_snapshot: None,
+            last_heard: BTreeMap::new(),
+            snapshot_offer_ticks: BTreeMap::new(),
             dropped: BTreeMap::new(),
             phase: VoterPhase::Running,
         };
         voter.addresses.learn([(identity.voter, identity.node)], &VoterSet::default());
-        voter.election.set(&mut voter.raft);
+        voter.election.apply_to(&mut voter.raft);
         Ok(voter)
     }
 
     /// Persists the first batch of a new log. The voter runs for leader once it is durable.
-    pub(super) fn start_founding(&mut self, term: u64, writes: Vec<Write>) {
-        self.phase = VoterPhase::Founding;
+    pub(super) fn start_bootstrap(&mut self, term: u64, writes: Vec<Write>) {
+        self.phase = VoterPhase::Bootstrapping;
         self.start(term, writes);
     }
 
     /// Persists the first batch. Nothing is sent until it is durable.
     fn start(&mut self, term: u64, writes: Vec<Write>) {
         self.persist(PendingStep { term, ..PendingStep::default() }, writes);
-        self.guarded(Self::drain);
+        self.catch_panic(Self::process_ready);
     }
 
     /// Returns the id of this voter.
@@ -206,7 +208,7 @@ impl Voter {
     }
 
     /// Returns the number of dropped messages by reason.
-    pub fn dropped(&self) -> &BTreeMap<Dropped, u64> {
+    pub fn dropped(&self) -> &BTreeMap<DropReason, u64> {
         &self.dropped
     }
 
@@ -215,8 +217,8 @@ impl Voter {
         self.phase == VoterPhase::Failed
     }
 
-    pub(super) fn is_founding(&self) -> bool {
-        self.phase == VoterPhase::Founding
+    pub(super) fn is_bootstrapping(&self) -> bool {
+        self.phase == VoterPhase::Bootstrapping
     }
 
     pub(super) fn push(&mut self, output: Output) {
@@ -225,30 +227,30 @@ impl Voter {
         }
     }
 
-    pub(super) fn count(&mut self, reason: Dropped) {
+    pub(super) fn count_dropped(&mut self, reason: DropReason) {
         *self.dropped.entry(reason).or_default() += 1;
     }
 
     /// Adopts a new membership.
-    pub(super) fn adopt(&mut self, members: VoterSet) {
-        self.addresses.confirm(&members);
+    pub(super) fn set_members(&mut self, members: VoterSet) {
+        self.addresses.update_from_log(&members);
         self.members = members;
         let members = &self.members;
-        self.heard.retain(|voter, _| members.node(*voter).is_some());
-        self.offered.retain(|voter, _| members.node(*voter).is_some());
+        self.last_heard.retain(|voter, _| members.node(*voter).is_some());
+        self.snapshot_offer_ticks.retain(|voter, _| members.node(*voter).is_some());
         let addresses = &self.addresses;
         self.streams.retain(|voter| addresses.node(voter).is_some());
     }
 
     /// Returns whether raft-rs considers this voter the leader, whatever it has handed out.
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_raft_leader(&self) -> bool {
         self.raft.raft.state == StateRole::Leader
     }
 
     /// Starts the founder once its first entry is durable. It runs for leader at once.
-    pub(super) fn founded(&mut self) {
+    pub(super) fn finish_bootstrap(&mut self) {
         self.phase = VoterPhase::Running;
-        self.drain();
+        self.process_ready();
         // This is the only voter, so nobody can object.
         if let Err(error) = self.raft.campaign() {
             tracing::debug!(voter = %self.id, %error, "the founder does not lead yet");
@@ -256,7 +258,7 @@ impl Voter {
     }
 
     /// Runs `step`. A panic in raft-rs ends this voter and nothing else.
-    fn guarded(&mut self, step: impl FnOnce(&mut Self)) {
+    fn catch_panic(&mut self, step: impl FnOnce(&mut Self)) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| step(self))) {
             self.fail(panic_text(panic.as_ref()));
         }
@@ -269,67 +271,67 @@ impl Voter {
         self.outputs.push_back(Output::Failed(reason));
     }
 
-    fn take(&mut self, input: Input) {
+    fn dispatch(&mut self, input: Input) {
         match input {
-            Input::Timeout => self.wake(),
+            Input::Timeout => self.advance_clock(),
             Input::Propose { handle, command } => self.propose(handle, command),
             Input::Message { from, message } => self.receive(from, message),
-            Input::Persisted(token) => self.persisted(token),
-            Input::PeerConnected(node) => self.streams.connected(node),
-            Input::PeerLost(node) => self.lost(node),
-            Input::Introduce(voters) => self.addresses.learn(voters, &self.members),
+            Input::Persisted(token) => self.on_persisted(token),
+            Input::PeerConnected(node) => self.streams.start_session(node),
+            Input::PeerLost(node) => self.on_peer_lost(node),
+            Input::VoterAddresses(voters) => self.addresses.learn(voters, &self.members),
             Input::AddLearner { voter, node } => self.add_learner(voter, node),
             Input::ReplaceVoters { promote, remove } => {
-                self.change(VoterChange::Replace { promote, remove });
+                self.propose_change(VoterChange::Replace { promote, remove });
             }
             Input::SnapshotReady { index, data } => self.snapshot_ready(index, data),
             Input::SnapshotFetched { index, data } => self.snapshot_fetched(index, data),
             Input::SnapshotFailed { index } => self.snapshot_failed(index),
         }
         if !self.has_failed() {
-            self.drain();
+            self.process_ready();
         }
     }
 
     /// Advances the clock of raft-rs to the current time.
-    fn wake(&mut self) {
-        let passed = self.now.since(self.last_tick).as_micros() / TICK.as_micros();
-        let passed = u64::try_from(passed).unwrap_or(u64::MAX);
-        if passed > TICKS_PER_WAKE_MAX {
+    fn advance_clock(&mut self) {
+        let elapsed_ticks = self.now.since(self.last_tick).as_micros() / TICK.as_micros();
+        let elapsed_ticks = u64::try_from(elapsed_ticks).unwrap_or(u64::MAX);
+        if elapsed_ticks > TICKS_PER_WAKE_MAX {
             self.last_tick = self.now;
         } else {
-            self.last_tick = self.last_tick.after(TICK.saturating_mul(passed as u32));
+            self.last_tick = self.last_tick.after(TICK.saturating_mul(elapsed_ticks as u32));
         }
-        for _ in 0..passed.min(TICKS_PER_WAKE_MAX) {
+        for _ in 0..elapsed_ticks.min(TICKS_PER_WAKE_MAX) {
             self.tick();
-            self.drain();
+            self.process_ready();
         }
     }
 
     fn tick(&mut self) {
         // A voter with unsynced writes must not run for leader: raft-rs assumes that the log of a sole voter is durable
         // when it wins.
-        if !self.leads() && !self.outbox.is_empty() {
+        if !self.is_raft_leader() && !self.outbox.is_empty() {
             return;
         }
-        let ran = self.raft.tick() && !self.leads();
-        if ran {
-            self.election.tried();
+        let campaigned = self.raft.tick() && !self.is_raft_leader();
+        if campaigned {
+            self.election.count_attempt();
         }
-        self.election.set(&mut self.raft);
-        self.watch_offers();
-        self.hand_over_if_leaving();
+        self.election.apply_to(&mut self.raft);
+        self.expire_snapshot_offers();
+        self.transfer_leadership_if_leaving();
     }
 
-    pub(super) fn note_role(&mut self) {
-        let role = self.present_role();
+    pub(super) fn update_role(&mut self) {
+        let role = self.current_role();
         if role != self.role {
             self.role = role;
             self.push(Output::Role(role));
         }
     }
 
-    fn present_role(&self) -> VoterRole {
+    fn current_role(&self) -> VoterRole {
         let raft = &self.raft.raft;
         match raft.state {
             StateRole::Leader if raft.apply_to_current_term() => {
@@ -357,7 +359,7 @@ impl Machine for Voter {
             return;
         }
         self.now = self.now.max(now);
-        self.guarded(|voter| voter.take(input));
+        self.catch_panic(|voter| voter.dispatch(input));
     }
 
     fn poll_output(&mut self) -> Option<Output> {
@@ -366,18 +368,20 @@ impl Machine for Voter {
 
     fn poll_timeout(&self) -> Option<Instant> {
         // A leader acts only on ticks with a heartbeat.
-        let ticks = if self.leads() { HEARTBEAT_TICKS as u32 } else { 1 };
+        let ticks = if self.is_raft_leader() { HEARTBEAT_TICKS as u32 } else { 1 };
         (!self.has_failed()).then(|| self.last_tick.after(TICK * ticks))
     }
 
     fn check(&self) {
-        let is_sound = self.members.voters.is_empty() || self.members.is_sound();
-        assertion::holds(is_sound, || format!("the voters are inconsistent: {:?}", self.members));
+        let is_sound = self.members.voters.is_empty() || self.members.is_consistent();
+        assertion::invariant(is_sound, || {
+            format!("the voters are inconsistent: {:?}", self.members)
+        });
     }
 }
 
 /// Creates the raft-rs node, which panics if the stored state contradicts itself.
-fn build(
+fn new_raw_node(
     config: &VoterConfig,
     id: VoterId,
     log: LogStore,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::config::BOOK_MAX;
+use super::config::VOTER_ADDRESSES_MAX;
 use super::voter_set::VoterSet;
 use baton_base::id::{NodeId, VoterId};
 
@@ -22,7 +22,7 @@ impl VoterAddresses {
     }
 
     /// Takes over the addresses in the log, which outrank others.
-    pub(super) fn confirm(&mut self, members: &VoterSet) {
+    pub(super) fn update_from_log(&mut self, members: &VoterSet) {
         for (voter, _) in members.all() {
             self.nodes.remove(&voter);
         }
@@ -38,13 +38,13 @@ impl VoterAddresses {
     ) {
         for (voter, node) in voters {
             self.nodes.entry(voter).or_insert(node);
-            if self.nodes.len() > BOOK_MAX {
-                self.forget_one(members);
+            if self.nodes.len() > VOTER_ADDRESSES_MAX {
+                self.evict_oldest(members);
             }
         }
     }
 
-    fn forget_one(&mut self, members: &VoterSet) {
+    fn evict_oldest(&mut self, members: &VoterSet) {
         let oldest = self.nodes.keys().find(|voter| members.node(**voter).is_none()).copied();
         if let Some(oldest) = oldest {
             self.nodes.remove(&oldest);
@@ -61,24 +61,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_stays_and_the_log_outranks_what_was_told() {
+    fn only_the_log_overrides_a_known_address() {
         let mut book = VoterAddresses::default();
         let members = VoterSet { voters: [(VoterId(1), node(1))].into(), ..VoterSet::default() };
         book.learn([(VoterId(1), node(9)), (VoterId(2), node(2))], &VoterSet::default());
         book.learn([(VoterId(2), node(8))], &VoterSet::default());
         assert_eq!(book.node(VoterId(2)), Some(node(2)));
-        book.confirm(&members);
+        book.update_from_log(&members);
         assert_eq!(book.node(VoterId(1)), Some(node(1)));
         assert_eq!(book.voters_on(node(9)), []);
     }
 
     #[test]
-    fn it_is_bounded_and_forgets_no_member() {
+    fn addresses_are_bounded_and_no_member_is_evicted() {
         let mut book = VoterAddresses::default();
         let members = VoterSet { voters: [(VoterId(1), node(1))].into(), ..VoterSet::default() };
-        book.confirm(&members);
+        book.update_from_log(&members);
         book.learn((2..2_000).map(|id| (VoterId(id), node(2))), &members);
-        assert_eq!(book.nodes.len(), BOOK_MAX);
+        assert_eq!(book.nodes.len(), VOTER_ADDRESSES_MAX);
         assert_eq!(book.node(VoterId(1)), Some(node(1)));
         assert_eq!(book.node(VoterId(1_999)), Some(node(2)));
     }

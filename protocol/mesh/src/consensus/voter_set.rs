@@ -29,7 +29,7 @@ impl VoterSet {
     }
 
     /// Returns whether a voter on `node` counts in elections. Learners do not.
-    pub fn elects(&self, node: NodeId) -> bool {
+    pub fn has_vote(&self, node: NodeId) -> bool {
         self.voters.values().chain(self.outgoing.values()).any(|it| *it == node)
     }
 
@@ -45,7 +45,7 @@ impl VoterSet {
     }
 
     /// Returns whether the sets are consistent. Snapshots from peers must pass this check.
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_consistent(&self) -> bool {
         let learner_votes = self
             .learners
             .keys()
@@ -65,20 +65,20 @@ impl VoterSet {
     }
 
     /// Returns the membership after `change`, which raft-rs describes by `state`.
-    pub(super) fn after(&self, change: &VoterChange, state: &ConfState) -> Self {
+    pub(super) fn after_change(&self, change: &VoterChange, state: &ConfState) -> Self {
         let mut nodes: BTreeMap<VoterId, NodeId> = self.all().collect_map();
         if let VoterChange::Found { voter, node } | VoterChange::AddLearner { voter, node } = change
         {
             nodes.insert(*voter, *node);
         }
-        let named = |ids: &[u64]| {
+        let with_nodes = |ids: &[u64]| {
             let ids = ids.iter().map(|id| VoterId(*id));
             ids.filter_map(|id| nodes.get(&id).map(|node| (id, *node))).collect_map()
         };
         Self {
-            voters: named(state.get_voters()),
-            learners: named(state.get_learners()),
-            outgoing: named(state.get_voters_outgoing()),
+            voters: with_nodes(state.get_voters()),
+            learners: with_nodes(state.get_learners()),
+            outgoing: with_nodes(state.get_voters_outgoing()),
         }
     }
 }
@@ -94,16 +94,16 @@ pub enum VoterChangeError {
     Pending,
     /// The change removes the leader, which transfers leadership first. Ask the next leader again.
     #[error("the leader is to be removed and hands over first")]
-    HandingOver,
+    TransferringLeadership,
     /// The id is 0, belongs to a member, or has belonged to another node.
     #[error("the voter's id is not a new one")]
     IdTaken,
     /// The voter to promote is not a learner.
     #[error("only a learner can be promoted")]
-    NoLearner,
+    NotLearner,
     /// The voter to remove or to make leader is not a suitable member.
     #[error("no such member")]
-    NoMember,
+    NotMember,
     /// The change does nothing, leaves no voter, or exceeds the number of members.
     #[error("the membership would be empty, unchanged or too large")]
     Size,
@@ -125,18 +125,18 @@ impl VoterChange {
     pub(super) fn to_raft(&self) -> ConfChangeV2 {
         let mut change = ConfChangeV2::default();
         match self {
-            Self::Found { voter, .. } => push(&mut change, *voter, ConfChangeType::AddNode),
+            Self::Found { voter, .. } => push_change(&mut change, *voter, ConfChangeType::AddNode),
             Self::AddLearner { voter, .. } => {
-                push(&mut change, *voter, ConfChangeType::AddLearnerNode);
+                push_change(&mut change, *voter, ConfChangeType::AddLearnerNode);
             }
             Self::Replace { promote, remove } => {
                 // `Implicit` always uses a joint step and ends it automatically, even if only one voter changes.
                 change.set_transition(ConfChangeTransition::Implicit);
                 for voter in promote {
-                    push(&mut change, *voter, ConfChangeType::AddNode);
+                    push_change(&mut change, *voter, ConfChangeType::AddNode);
                 }
                 for voter in remove {
-                    push(&mut change, *voter, ConfChangeType::RemoveNode);
+                    push_change(&mut change, *voter, ConfChangeType::RemoveNode);
                 }
             }
             Self::Leave => {}
@@ -154,7 +154,7 @@ impl VoterChange {
     }
 }
 
-fn push(change: &mut ConfChangeV2, voter: VoterId, kind: ConfChangeType) {
+fn push_change(change: &mut ConfChangeV2, voter: VoterId, kind: ConfChangeType) {
     let mut single = ConfChangeSingle { node_id: voter.0, ..ConfChangeSingle::default() };
     single.set_change_type(kind);
     change.mut_changes().push(single);
@@ -177,10 +177,10 @@ fn check_replace(
     members: &VoterSet,
 ) -> Result<(), VoterChangeError> {
     if promote.iter().any(|id| !members.learners.contains_key(id) || remove.contains(id)) {
-        return Err(VoterChangeError::NoLearner);
+        return Err(VoterChangeError::NotLearner);
     }
     if remove.iter().any(|id| members.node(*id).is_none()) {
-        return Err(VoterChangeError::NoMember);
+        return Err(VoterChangeError::NotMember);
     }
     let stays = members.voters.keys().any(|id| !remove.contains(id));
     let changes = !promote.is_empty() || !remove.is_empty();

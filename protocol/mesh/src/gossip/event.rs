@@ -7,7 +7,7 @@ use baton_base::id::{LogIndex, NodeId, ReleaseId, Term};
 
 /// Position of a node in the log, and the leader that it knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct LogHead {
     /// Last entry that was applied.
     pub index: LogIndex,
     /// Term of the leader, as far as the sender knows it; otherwise 0.
@@ -22,9 +22,9 @@ pub enum GossipMessage {
     /// Headers that are new or were pulled.
     Headers(Vec<SignedHeader>),
     /// Head of the sender's log.
-    Head(Head),
+    Head(LogHead),
     /// BLAKE3 hash of the sorted ids of all headers that the sender has, and its head.
-    Digest([u8; 32], Head),
+    Digest([u8; 32], LogHead),
     /// Releases whose headers the sender has. The receiver pulls those that it lacks.
     Ids(Vec<ReleaseId>),
     /// Request for these headers, as far as the receiver has them.
@@ -63,7 +63,7 @@ pub enum Input {
         keep: bool,
     },
     /// The head of this node's log has changed.
-    Head(Head),
+    Head(LogHead),
 }
 
 /// Output of a gossip.
@@ -84,11 +84,11 @@ pub enum Output {
         header: SignedHeader,
     },
     /// Head that a neighbor reported.
-    Ahead {
+    NeighborHead {
         /// The neighbor.
         node: NodeId,
         /// Head of the neighbor's log.
-        head: Head,
+        head: LogHead,
     },
     /// A neighbor broke the protocol.
     Misbehaved {

@@ -14,24 +14,24 @@ use baton_base::limits::RELEASES_PER_SERVICE;
 pub(super) const HEADERS_MAX: usize = 1024;
 
 /// Function that reads the service and the sequence number of a header, which is all that gossip needs to know of a release.
-pub type PositionOf = fn(&SignedHeader) -> Option<(ServiceName, Sequence)>;
+pub type HeaderParser = fn(&SignedHeader) -> Option<(ServiceName, Sequence)>;
 
 #[derive(Debug)]
 pub(super) struct HeaderStore {
-    position_of: PositionOf,
+    parse_header: HeaderParser,
     headers: BTreeMap<ReleaseId, SignedHeader>,
     services: BTreeMap<ServiceName, BTreeSet<(Sequence, ReleaseId)>>,
     digest: [u8; 32],
 }
 
 impl HeaderStore {
-    pub(super) fn new(position_of: PositionOf) -> Self {
+    pub(super) fn new(parse_header: HeaderParser) -> Self {
         let digest = digest(core::iter::empty());
-        Self { position_of, headers: BTreeMap::new(), services: BTreeMap::new(), digest }
+        Self { parse_header, headers: BTreeMap::new(), services: BTreeMap::new(), digest }
     }
 
     pub(super) fn can_read(&self, header: &SignedHeader) -> bool {
-        (self.position_of)(header).is_some()
+        (self.parse_header)(header).is_some()
     }
 
     pub(super) fn headers(&self) -> &BTreeMap<ReleaseId, SignedHeader> {
@@ -47,21 +47,21 @@ impl HeaderStore {
     /// cannot be read is dropped at once.
     pub(super) fn put(&mut self, header: SignedHeader) -> Vec<ReleaseId> {
         let id = header.id();
-        let Some((service, sequence)) = (self.position_of)(&header) else { return vec![id] };
+        let Some((service, sequence)) = (self.parse_header)(&header) else { return vec![id] };
         self.headers.insert(id, header);
         let releases = self.services.entry(service.clone()).or_default();
         releases.insert((sequence, id));
-        let mut gone = Vec::new();
+        let mut evicted = Vec::new();
         if releases.len() > RELEASES_PER_SERVICE {
-            gone.extend(self.drop_oldest(&service));
+            evicted.extend(self.drop_oldest(&service));
         }
         if self.headers.len() > HEADERS_MAX {
             let largest = self.services.iter().max_by_key(|(_, releases)| releases.len());
             let largest = largest.map(|(service, _)| service.clone());
-            gone.extend(largest.and_then(|service| self.drop_oldest(&service)));
+            evicted.extend(largest.and_then(|service| self.drop_oldest(&service)));
         }
         self.digest = digest(self.headers.keys());
-        gone
+        evicted
     }
 
     fn drop_oldest(&mut self, service: &ServiceName) -> Option<ReleaseId> {

@@ -9,13 +9,13 @@ use baton_base::time::Instant;
 
 /// Time for which a release is ignored after its first refusal, doubled each time. Short, because a node that has just
 /// joined refuses headers that it cannot judge yet.
-const IGNORED_FOR_MIN: Duration = Duration::from_secs(5);
+const IGNORE_DURATION_MIN: Duration = Duration::from_secs(5);
 
 /// Longest of these times, also for forgotten releases. By then, every connected neighbor has long been told to forget
 /// them too.
-const IGNORED_FOR_MAX: Duration = Duration::from_secs(600);
+const IGNORE_DURATION_MAX: Duration = Duration::from_secs(600);
 
-const BACKOFF: Backoff = Backoff::new(IGNORED_FOR_MIN, IGNORED_FOR_MAX);
+const BACKOFF: Backoff = Backoff::new(IGNORE_DURATION_MIN, IGNORE_DURATION_MAX);
 
 /// Releases remembered: as many as a neighbor can offer.
 const IGNORED_MAX: usize = super::header_store::HEADERS_MAX;
@@ -31,25 +31,25 @@ struct IgnoredRelease {
 pub(super) struct IgnoredReleases(BTreeMap<ReleaseId, IgnoredRelease>);
 
 impl IgnoredReleases {
-    pub(super) fn holds(&self, now: Instant, release: ReleaseId) -> bool {
+    pub(super) fn contains(&self, now: Instant, release: ReleaseId) -> bool {
         self.0.get(&release).is_some_and(|ignored| now < ignored.until)
     }
 
-    pub(super) fn refuse(&mut self, now: Instant, release: ReleaseId) {
+    pub(super) fn ignore_rejected(&mut self, now: Instant, release: ReleaseId) {
         let mut backoff = self.0.get(&release).map_or(BACKOFF, |ignored| ignored.backoff);
         let until = now.after(backoff.fail());
         self.insert(release, IgnoredRelease { until, backoff });
     }
 
-    pub(super) fn forget(&mut self, now: Instant, release: ReleaseId) {
+    pub(super) fn ignore_evicted(&mut self, now: Instant, release: ReleaseId) {
         self.insert(
             release,
-            IgnoredRelease { until: now.after(IGNORED_FOR_MAX), backoff: BACKOFF },
+            IgnoredRelease { until: now.after(IGNORE_DURATION_MAX), backoff: BACKOFF },
         );
     }
 
     /// Accepts a release that the owner wants after all.
-    pub(super) fn lift(&mut self, release: ReleaseId) {
+    pub(super) fn remove(&mut self, release: ReleaseId) {
         self.0.remove(&release);
     }
 

@@ -3,26 +3,26 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use crate::gossip::Head;
+use crate::gossip::LogHead;
 use crate::gossip::header_store::HEADERS_MAX;
 use baton_base::backoff::Backoff;
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
 
 /// Period after which the budgets of a neighbor start anew.
-const WINDOW: Duration = Duration::from_secs(5);
+const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(5);
 
-/// Messages in one [`WINDOW`]. An honest neighbor sends at most a quarter of this: a head and a list each 20 ms, a
+/// Messages in one [`RATE_LIMIT_WINDOW`]. An honest neighbor sends at most a quarter of this: a head and a list each 20 ms, a
 /// digest each second, and answers to requests.
 const MESSAGES_MAX: usize = 2000;
 
-/// Unrequested new headers in one [`WINDOW`]. A node pushes only headers that are published on it, and people do not
+/// Unrequested new headers in one [`RATE_LIMIT_WINDOW`]. A node pushes only headers that are published on it, and people do not
 /// publish twenty releases a second.
 const PUSHED_MAX: usize = 100;
 
-/// Bytes of headers sent to a neighbor in one [`WINDOW`], because a short request may ask for many of them. The
+/// Bytes of headers sent to a neighbor in one [`RATE_LIMIT_WINDOW`], because a short request may ask for many of them. The
 /// neighbor can ask again for the rest.
-const GIVEN_BYTES_MAX: usize = 16 * 1024 * 1024;
+const SENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Ids remembered as known to a neighbor: twice what it can have at a time, because it forgets some.
 const KNOWN_MAX: usize = 2 * HEADERS_MAX;
@@ -33,11 +33,11 @@ const COMPARE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(900), Durati
 
 /// Maximum number of consecutive digests that are withheld from a neighbor that agrees. It still gets one every 3.6 s, and
 /// membership considers a node silent after 5 s.
-const SPARED_MAX: u32 = 2;
+const SKIPPED_DIGESTS_MAX: u32 = 2;
 
 /// Difference for which a list was sent.
 #[derive(Clone, Copy, Debug)]
-struct Compared {
+struct DigestMismatch {
     ours: [u8; 32],
     theirs: [u8; 32],
     not_before: Instant,
@@ -47,99 +47,110 @@ struct Compared {
 #[derive(Debug)]
 pub(super) struct GossipNeighbor {
     /// Head that the neighbor last reported.
-    pub(super) head: Head,
+    pub(super) head: LogHead,
     pub(super) digest: Option<[u8; 32]>,
     /// Number of last digests not sent to it.
-    spared: u32,
-    knows: BTreeSet<ReleaseId>,
-    compared: Option<Compared>,
-    since: Instant,
+    skipped_digests: u32,
+    known: BTreeSet<ReleaseId>,
+    last_mismatch: Option<DigestMismatch>,
+    window_start: Instant,
     messages: usize,
     pushed: usize,
-    given_bytes: usize,
-    scolded: bool,
+    sent_bytes: usize,
+    reported: bool,
 }
 
 impl GossipNeighbor {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            head: Head::default(),
+            head: LogHead::default(),
             digest: None,
-            spared: 0,
-            knows: BTreeSet::new(),
-            compared: None,
-            since: now,
+            skipped_digests: 0,
+            known: BTreeSet::new(),
+            last_mismatch: None,
+            window_start: now,
             messages: 0,
             pushed: 0,
-            given_bytes: 0,
-            scolded: false,
+            sent_bytes: 0,
+            reported: false,
         }
     }
 
     /// Counts a message. Returns false if it exceeds the budget.
-    pub(super) fn may_speak(&mut self, now: Instant) -> bool {
-        if now.since(self.since) >= WINDOW {
-            self.since = now;
-            (self.messages, self.pushed, self.given_bytes) = (0, 0, 0);
-            self.scolded = false;
+    pub(super) fn allow_message(&mut self, now: Instant) -> bool {
+        if now.since(self.window_start) >= RATE_LIMIT_WINDOW {
+            self.window_start = now;
+            (self.messages, self.pushed, self.sent_bytes) = (0, 0, 0);
+            self.reported = false;
         }
         self.messages += 1;
         self.messages <= MESSAGES_MAX
     }
 
     /// Counts a header that was not requested. Returns false if it exceeds the budget.
-    pub(super) fn may_push(&mut self) -> bool {
+    pub(super) fn allow_push(&mut self) -> bool {
         self.pushed += 1;
         self.pushed <= PUSHED_MAX
     }
 
     /// Counts header bytes requested by the neighbor. Returns false if they exceed the budget.
-    pub(super) fn may_have(&mut self, bytes: usize) -> bool {
-        self.given_bytes = self.given_bytes.saturating_add(bytes);
-        self.given_bytes <= GIVEN_BYTES_MAX
+    pub(super) fn allow_bytes(&mut self, bytes: usize) -> bool {
+        self.sent_bytes = self.sent_bytes.saturating_add(bytes);
+        self.sent_bytes <= SENT_BYTES_MAX
     }
 
     /// Returns whether to report a violation by this neighbor: only the first one in each window.
-    pub(super) fn penalize(&mut self) -> bool {
-        !core::mem::replace(&mut self.scolded, true)
+    pub(super) fn should_report(&mut self) -> bool {
+        !core::mem::replace(&mut self.reported, true)
     }
 
     pub(super) fn knows(&self, release: ReleaseId) -> bool {
-        self.knows.contains(&release)
+        self.known.contains(&release)
     }
 
-    pub(super) fn learns(&mut self, release: ReleaseId) {
-        if self.knows.len() >= KNOWN_MAX {
-            self.knows.clear();
+    pub(super) fn mark_known(&mut self, release: ReleaseId) {
+        if self.known.len() >= KNOWN_MAX {
+            self.known.clear();
         }
-        self.knows.insert(release);
+        self.known.insert(release);
     }
 
     /// Returns whether the neighbor gets a digest this time. A neighbor with another digest or head always does. One
-    /// that agrees gets every third digest as a heartbeat. In a `crowd` the log index is
+    /// that agrees gets every third digest as a heartbeat. In a `many_neighbors` the log index is
     /// not compared, because the leader and all other neighbors report it too.
-    pub(super) fn is_due(&mut self, ours: [u8; 32], head: Head, crowd: bool) -> bool {
-        let same_log = match crowd {
+    pub(super) fn should_send_digest(
+        &mut self,
+        ours: [u8; 32],
+        head: LogHead,
+        many_neighbors: bool,
+    ) -> bool {
+        let same_log = match many_neighbors {
             true => (self.head.term, self.head.leader) == (head.term, head.leader),
             false => self.head == head,
         };
-        let spared = self.digest == Some(ours) && same_log && self.spared < SPARED_MAX;
-        self.spared = if spared { self.spared + 1 } else { 0 };
-        !spared
+        let skip =
+            self.digest == Some(ours) && same_log && self.skipped_digests < SKIPPED_DIGESTS_MAX;
+        self.skipped_digests = if skip { self.skipped_digests + 1 } else { 0 };
+        !skip
     }
 
     /// Returns whether to send the list of ids. For the same difference, lists are sent less and less often.
-    pub(super) fn compares(&mut self, now: Instant, ours: [u8; 32], theirs: [u8; 32]) -> bool {
+    pub(super) fn should_send_ids(
+        &mut self,
+        now: Instant,
+        ours: [u8; 32],
+        theirs: [u8; 32],
+    ) -> bool {
         if ours == theirs {
             return false;
         }
-        let same = self.compared.filter(|it| (it.ours, it.theirs) == (ours, theirs));
+        let same = self.last_mismatch.filter(|it| (it.ours, it.theirs) == (ours, theirs));
         if same.is_some_and(|it| now < it.not_before) {
             return false;
         }
         let mut backoff = same.map_or(COMPARE_BACKOFF, |it| it.backoff);
         let not_before = now.after(backoff.fail());
-        self.compared = Some(Compared { ours, theirs, not_before, backoff });
+        self.last_mismatch = Some(DigestMismatch { ours, theirs, not_before, backoff });
         true
     }
 }

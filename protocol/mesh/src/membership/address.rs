@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Address of the form `host:port`, where the host is a name, an IPv4 address, or an IPv6 address in brackets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Address(String);
+pub struct NodeAddress(String);
 
 /// Maximum length of an address, in bytes: the longest host name that DNS knows, with a port.
 const ADDRESS_BYTES_MAX: usize = 260;
@@ -18,14 +18,14 @@ const ADDRESS_BYTES_MAX: usize = 260;
 #[error("\"{0}\" is not an address: write host:port, such as 10.0.0.1:7400 or [fd00::1]:7400")]
 pub struct AddressError(String);
 
-impl Address {
+impl NodeAddress {
     /// Returns the address as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-impl FromStr for Address {
+impl FromStr for NodeAddress {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
@@ -47,7 +47,7 @@ impl FromStr for Address {
     }
 }
 
-impl TryFrom<String> for Address {
+impl TryFrom<String> for NodeAddress {
     type Error = AddressError;
 
     fn try_from(text: String) -> Result<Self, AddressError> {
@@ -55,13 +55,13 @@ impl TryFrom<String> for Address {
     }
 }
 
-impl From<Address> for String {
-    fn from(address: Address) -> Self {
+impl From<NodeAddress> for String {
+    fn from(address: NodeAddress) -> Self {
         address.0
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for NodeAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -74,10 +74,10 @@ mod tests {
     #[test]
     fn only_host_and_port_are_an_address() {
         for good in ["web1:7400", "10.0.0.1:1", "[::1]:7400", "a-b.example:65535"] {
-            assert!(good.parse::<Address>().is_ok(), "{good}");
+            assert!(good.parse::<NodeAddress>().is_ok(), "{good}");
         }
         for bad in ["", "web1", ":7400", "web1:0", "web1:99999", "a b:1", "[x]:1", "::1:7400"] {
-            assert!(bad.parse::<Address>().is_err(), "{bad}");
+            assert!(bad.parse::<NodeAddress>().is_err(), "{bad}");
         }
     }
 }

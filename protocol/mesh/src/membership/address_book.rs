@@ -4,25 +4,25 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::membership::{Address, Roster};
+use crate::membership::{NodeAddress, Roster};
 use baton_base::codec;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
 /// Maximum number of members in the book. Enough are left even if nine in ten have moved since.
-const BOOK_MAX: usize = 256;
+const ENTRIES_MAX: usize = 256;
 
 /// Maximum number of addresses of one member.
 pub(super) const ADDRESSES_PER_NODE: usize = 4;
 
 /// Minimum interval between two writes. The roster on disk has most of the addresses as well.
-const WRITE_EVERY: Duration = Duration::from_secs(10);
+const WRITE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Addresses at which members were reached. The address that worked last comes first.
 #[derive(Debug, Default)]
 pub(super) struct AddressBook {
-    known: BTreeMap<NodeId, Vec<Address>>,
+    known: BTreeMap<NodeId, Vec<NodeAddress>>,
     written: Vec<u8>,
     changed: bool,
     write_at: Instant,
@@ -31,8 +31,8 @@ pub(super) struct AddressBook {
 impl AddressBook {
     /// Restores the book from disk. A book that cannot be read counts as empty; the bootstrap addresses are left.
     pub(super) fn restore(&mut self, bytes: &[u8]) {
-        let stored: BTreeMap<NodeId, Vec<Address>> = codec::decode(bytes).unwrap_or_default();
-        self.known = stored.into_iter().take(BOOK_MAX).collect_map();
+        let stored: BTreeMap<NodeId, Vec<NodeAddress>> = codec::decode(bytes).unwrap_or_default();
+        self.known = stored.into_iter().take(ENTRIES_MAX).collect_map();
         for addresses in self.known.values_mut() {
             addresses.truncate(ADDRESSES_PER_NODE);
         }
@@ -41,12 +41,17 @@ impl AddressBook {
 
     /// Updates the book from the roster: the neighbors and the voters first, then as many others as there is
     /// room for. Nodes that are no longer members are dropped.
-    pub(super) fn follow(&mut self, me: NodeId, roster: &Roster, near: &BTreeSet<NodeId>) {
+    pub(super) fn update_from_roster(
+        &mut self,
+        me: NodeId,
+        roster: &Roster,
+        near: &BTreeSet<NodeId>,
+    ) {
         let first = roster.voters().chain(near.iter().copied()).collect_set();
         let others = roster.nodes().filter(|node| !first.contains(node));
         let ranked = first.iter().copied().chain(others).filter(|node| *node != me);
         let old = core::mem::take(&mut self.known);
-        for entry in ranked.filter_map(|node| roster.get(node)).take(BOOK_MAX) {
+        for entry in ranked.filter_map(|node| roster.get(node)).take(ENTRIES_MAX) {
             let before = old.get(&entry.node).map(Vec::as_slice).unwrap_or_default();
             self.known.insert(entry.node, merge(&entry.addresses, before));
         }
@@ -54,7 +59,7 @@ impl AddressBook {
     }
 
     /// Records that `node` was reached at `address`.
-    pub(super) fn worked(&mut self, node: NodeId, address: &Address) {
+    pub(super) fn record_success(&mut self, node: NodeId, address: &NodeAddress) {
         let Some(addresses) = self.known.get_mut(&node) else { return };
         if addresses.first() == Some(address) {
             return;
@@ -65,7 +70,7 @@ impl AddressBook {
         self.changed = true;
     }
 
-    pub(super) fn addresses(&self, node: NodeId) -> &[Address] {
+    pub(super) fn addresses(&self, node: NodeId) -> &[NodeAddress] {
         self.known.get(&node).map(Vec::as_slice).unwrap_or_default()
     }
 
@@ -74,7 +79,7 @@ impl AddressBook {
     }
 
     /// Returns the encoded book if it is to be written now.
-    pub(super) fn write(&mut self, now: Instant) -> Option<Vec<u8>> {
+    pub(super) fn take_pending_write(&mut self, now: Instant) -> Option<Vec<u8>> {
         if !self.changed || now < self.write_at || self.known.is_empty() {
             return None;
         }
@@ -83,7 +88,7 @@ impl AddressBook {
         if bytes == self.written {
             return None;
         }
-        self.write_at = now.after(WRITE_EVERY);
+        self.write_at = now.after(WRITE_INTERVAL);
         self.written.clone_from(&bytes);
         Some(bytes)
     }
@@ -91,9 +96,9 @@ impl AddressBook {
 
 /// Merges the addresses of the roster with the old ones. Old addresses that the roster still has come first,
 /// in their old order, and those that it no longer has come last, if there is room.
-pub(super) fn merge(fresh: &[Address], old: &[Address]) -> Vec<Address> {
+pub(super) fn merge(fresh: &[NodeAddress], old: &[NodeAddress]) -> Vec<NodeAddress> {
     let still = old.iter().filter(|address| fresh.contains(address));
-    let mut merged: Vec<Address> = Vec::new();
+    let mut merged: Vec<NodeAddress> = Vec::new();
     for address in still.chain(fresh).chain(old) {
         if merged.len() < ADDRESSES_PER_NODE && !merged.contains(address) {
             merged.push(address.clone());

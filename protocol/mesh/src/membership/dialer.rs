@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::membership::Address;
+use crate::membership::NodeAddress;
 use baton_base::backoff::Backoff;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
@@ -13,16 +13,16 @@ use baton_base::time::Instant;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(8));
 
 /// Timeout after which a dial without a result counts as failed.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of addresses whose history is kept: far more than a node ever dials at a time.
 const ADDRESSES_MAX: usize = 4096;
 
 /// Maximum number of remembered addresses that lead to this node itself.
-const OWN_MAX: usize = 64;
+const LOCAL_ADDRESSES_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
-struct Past {
+struct DialHistory {
     backoff: Backoff,
     not_before: Instant,
 }
@@ -30,15 +30,20 @@ struct Past {
 /// Dial history of each address.
 #[derive(Debug)]
 pub(super) struct Dialer {
-    past: BTreeMap<Address, Past>,
-    in_flight: BTreeMap<Address, Instant>,
-    own: BTreeSet<Address>,
+    history: BTreeMap<NodeAddress, DialHistory>,
+    in_flight: BTreeMap<NodeAddress, Instant>,
+    local_addresses: BTreeSet<NodeAddress>,
     rng: Rng,
 }
 
 impl Dialer {
     pub(super) fn new(rng: Rng) -> Self {
-        Self { past: BTreeMap::new(), in_flight: BTreeMap::new(), own: BTreeSet::new(), rng }
+        Self {
+            history: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+            local_addresses: BTreeSet::new(),
+            rng,
+        }
     }
 
     /// Returns the number of dials without a result yet.
@@ -47,9 +52,9 @@ impl Dialer {
     }
 
     /// Returns whether `address` may be dialed now. If so, counts it as dialed.
-    pub(super) fn may_dial(&mut self, now: Instant, address: &Address) -> bool {
-        let early = self.past.get(address).is_some_and(|past| now < past.not_before);
-        if early || self.own.contains(address) || self.in_flight.contains_key(address) {
+    pub(super) fn try_start_dial(&mut self, now: Instant, address: &NodeAddress) -> bool {
+        let early = self.history.get(address).is_some_and(|history| now < history.not_before);
+        if early || self.local_addresses.contains(address) || self.in_flight.contains_key(address) {
             return false;
         }
         self.in_flight.insert(address.clone(), now);
@@ -58,54 +63,60 @@ impl Dialer {
 
     /// Counts dials without an answer as failed after the timeout.
     pub(super) fn expire(&mut self, now: Instant) {
-        let late = |(address, at): (&Address, &Instant)| {
-            (now.since(*at) >= ANSWER_WITHIN).then(|| address.clone())
+        let late = |(address, at): (&NodeAddress, &Instant)| {
+            (now.since(*at) >= DIAL_TIMEOUT).then(|| address.clone())
         };
         let late: Vec<_> = self.in_flight.iter().filter_map(late).collect();
         for address in late {
-            self.failed(now, &address);
+            self.record_failure(now, &address);
         }
     }
 
     /// Records that a dial led to a connection. `lasted` or `failed` tells later whether it was of any use.
-    pub(super) fn connected(&mut self, address: &Address) {
+    pub(super) fn record_connected(&mut self, address: &NodeAddress) {
         self.in_flight.remove(address);
     }
 
     /// Resets the back-off after a connection that lasted.
-    pub(super) fn lasted(&mut self, now: Instant, address: &Address) {
+    pub(super) fn record_stable(&mut self, now: Instant, address: &NodeAddress) {
         self.in_flight.remove(address);
-        self.pause(now, address, BACKOFF, BACKOFF.pause());
+        self.delay_next_dial(now, address, BACKOFF, BACKOFF.delay());
     }
 
-    pub(super) fn failed(&mut self, now: Instant, address: &Address) {
+    pub(super) fn record_failure(&mut self, now: Instant, address: &NodeAddress) {
         self.in_flight.remove(address);
-        let mut backoff = self.past.get(address).map_or(BACKOFF, |past| past.backoff);
-        let pause = backoff.fail();
-        self.pause(now, address, backoff, pause);
+        let mut backoff = self.history.get(address).map_or(BACKOFF, |history| history.backoff);
+        let delay = backoff.fail();
+        self.delay_next_dial(now, address, backoff, delay);
     }
 
-    fn pause(&mut self, now: Instant, address: &Address, backoff: Backoff, pause: Duration) {
+    fn delay_next_dial(
+        &mut self,
+        now: Instant,
+        address: &NodeAddress,
+        backoff: Backoff,
+        delay: Duration,
+    ) {
         self.make_room(now);
-        let jitter = self.rng.below(pause.as_millis() as u64 / 2);
-        let not_before = now.after(pause + Duration::from_millis(jitter));
-        self.past.insert(address.clone(), Past { backoff, not_before });
+        let jitter = self.rng.below(delay.as_millis() as u64 / 2);
+        let not_before = now.after(delay + Duration::from_millis(jitter));
+        self.history.insert(address.clone(), DialHistory { backoff, not_before });
     }
 
     fn make_room(&mut self, now: Instant) {
-        if self.past.len() >= ADDRESSES_MAX {
-            self.past.retain(|_, past| now < past.not_before);
+        if self.history.len() >= ADDRESSES_MAX {
+            self.history.retain(|_, history| now < history.not_before);
         }
-        if self.past.len() >= ADDRESSES_MAX {
-            self.past.clear();
+        if self.history.len() >= ADDRESSES_MAX {
+            self.history.clear();
         }
     }
 
     /// Records that `address` leads to this node itself. It is not dialed any more.
-    pub(super) fn is_self(&mut self, address: Address) {
+    pub(super) fn mark_local(&mut self, address: NodeAddress) {
         self.in_flight.remove(&address);
-        if self.own.len() < OWN_MAX {
-            self.own.insert(address);
+        if self.local_addresses.len() < LOCAL_ADDRESSES_MAX {
+            self.local_addresses.insert(address);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::membership::{Address, Roster};
+use crate::membership::{NodeAddress, Roster};
 use baton_base::id::{NodeId, ZoneName};
 use baton_base::level::Level;
 
@@ -15,7 +15,7 @@ pub enum ConnectionEvent {
         /// Connected node.
         node: NodeId,
         /// Dialed address, if this node opened the connection.
-        address: Option<Address>,
+        address: Option<NodeAddress>,
         /// Highest level that both nodes understand.
         level: Level,
     },
@@ -27,7 +27,7 @@ pub enum ConnectionEvent {
     /// An attempt to connect failed.
     DialFailed {
         /// Dialed address.
-        address: Address,
+        address: NodeAddress,
     },
 }
 
@@ -37,7 +37,7 @@ pub enum ConnectionCommand {
     /// Open a connection. Answered by [`ConnectionEvent::Connected`] or [`ConnectionEvent::DialFailed`].
     Dial {
         /// Address to dial.
-        address: Address,
+        address: NodeAddress,
         /// Node that must answer, if known.
         expect: Option<NodeId>,
     },
@@ -58,9 +58,9 @@ pub enum Input {
     /// The committed members have changed.
     Roster(Arc<Roster>),
     /// Bootstrap addresses, at which the mesh may be found.
-    Bootstrap(Vec<Address>),
-    /// Address book that was last emitted by [`Output::Remember`].
-    Remembered(Vec<u8>),
+    Bootstrap(Vec<NodeAddress>),
+    /// Address book that was last emitted by [`Output::SaveAddressBook`].
+    RestoreAddressBook(Vec<u8>),
     /// A connection was opened or closed.
     Connection(ConnectionEvent),
     /// The node at the other end has proved its membership.
@@ -69,7 +69,7 @@ pub enum Input {
         node: NodeId,
     },
     /// A frame arrived.
-    Heard {
+    FrameReceived {
         /// Sender of the frame.
         node: NodeId,
     },
@@ -78,7 +78,7 @@ pub enum Input {
         /// Member that has moved, which may be this node.
         node: NodeId,
         /// Present addresses of that member.
-        addresses: Vec<Address>,
+        addresses: Vec<NodeAddress>,
     },
     /// Current leader of the log, if known.
     Leader(Option<NodeId>),
@@ -90,7 +90,7 @@ pub enum Output {
     /// Open or close a connection.
     Connection(ConnectionCommand),
     /// Store the address book on disk.
-    Remember(Vec<u8>),
+    SaveAddressBook(Vec<u8>),
     /// A node is connected and has proved its membership.
     Up {
         /// The connected node.

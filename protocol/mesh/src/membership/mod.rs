@@ -8,7 +8,7 @@
 //! finds the mesh by its bootstrap addresses and its address book.
 //!
 //! Of two members that want a connection, the one with the lower id dials. The other one dials only after it
-//! has waited for [`GRACE`]. The node that dialed a connection closes it when neither end wants it any more,
+//! has waited for [`DIAL_GRACE_PERIOD`]. The node that dialed a connection closes it when neither end wants it any more,
 //! as far as that node knows. If the other end still wants the connection, it dials, and is then the one to
 //! close it.
 //!
@@ -18,15 +18,15 @@
 
 mod address;
 mod address_book;
-mod circles;
 mod dialer;
 mod event;
+mod rings;
 mod roster;
 #[cfg(test)]
 mod tests;
 mod view;
 
-pub use address::{Address, AddressError};
+pub use address::{AddressError, NodeAddress};
 pub use event::{ConnectionCommand, ConnectionEvent, Input, Output};
 pub use roster::{Roster, RosterEntry};
 pub use view::FULL_MESH_MAX;
@@ -46,40 +46,40 @@ use address_book::AddressBook;
 use dialer::Dialer;
 
 /// Time without a frame after which a member is silent. Gossip sends at least one every 3.6 s.
-const SILENT_AFTER: Duration = Duration::from_secs(5);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval between two checks for nodes to dial, while some node is missing.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Interval between these checks while no node is missing.
-const LOOK_RARELY: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time that the node with the higher id leaves the other one to dial first: several round trips on a long link.
-const GRACE: Duration = Duration::from_secs(1);
+const DIAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Time after which a second address of a node is tried in parallel to the first.
-const NEXT_ADDRESS_AFTER: Duration = Duration::from_secs(1);
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// Time without connections after which a member tries its address book and the bootstrap addresses. Most
 /// often its neighbors answer before, or are about to dial it.
-const ALONE_FOR: Duration = Duration::from_secs(3);
+const FALLBACK_DIAL_DELAY: Duration = Duration::from_secs(3);
 
 /// Interval at which the bootstrap addresses are tried while some neighbor is missing, as the roster's
 /// addresses may all be out of date.
-const BOOTSTRAP_EVERY: Duration = Duration::from_secs(60);
+const BOOTSTRAP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum number of bootstrap addresses. Further ones are ignored.
 const BOOTSTRAP_MAX: usize = 64;
 
 /// Number of pending dials at which a node without connections stops dialing members of its address book.
-const BOOK_DIALS: usize = 8;
+const ADDRESS_BOOK_DIALS_MAX: usize = 8;
 
 /// Minimum duration of a connection that marks its address as a good one.
-const LASTED: Duration = Duration::from_secs(5);
+const STABLE_CONNECTION_DURATION: Duration = Duration::from_secs(5);
 
 /// Time for which a node keeps a connection that it dialed and no longer wants. It may want the connection
 /// again when the leader or the roster changes.
-const UNWANTED_FOR: Duration = Duration::from_secs(30);
+const UNWANTED_CLOSE_DELAY: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
 struct Connection {
@@ -88,15 +88,15 @@ struct Connection {
     /// Zone of the node, as last reported when it became near.
     zone: Option<ZoneName>,
     /// Address that was dialed, if this node dialed.
-    address: Option<Address>,
+    address: Option<NodeAddress>,
     since: Instant,
-    heard: Instant,
+    last_heard: Instant,
     unwanted_since: Option<Instant>,
 }
 
 /// Member that this node wants to be connected to and is not.
 #[derive(Clone, Copy, Debug)]
-struct Absent {
+struct MissingPeer {
     since: Instant,
     dialed: Option<Instant>,
 }
@@ -108,17 +108,17 @@ pub struct Membership {
     roster: Arc<Roster>,
     view: BTreeSet<NodeId>,
     links: BTreeMap<NodeId, Connection>,
-    absent: BTreeMap<NodeId, Absent>,
+    missing: BTreeMap<NodeId, MissingPeer>,
     leader: Option<NodeId>,
-    bootstrap: Vec<Address>,
-    bootstrap_at: Instant,
+    bootstrap: Vec<NodeAddress>,
+    next_bootstrap_at: Instant,
     alone_since: Option<Instant>,
-    book: AddressBook,
+    address_book: AddressBook,
     /// Addresses that are newer than those in the roster.
-    moved: BTreeMap<NodeId, Vec<Address>>,
+    moved: BTreeMap<NodeId, Vec<NodeAddress>>,
     dialer: Dialer,
     now: Instant,
-    look_at: Instant,
+    next_poll_at: Instant,
     outputs: VecDeque<Output>,
 }
 
@@ -130,22 +130,22 @@ impl Membership {
             roster: Arc::default(),
             view: BTreeSet::new(),
             links: BTreeMap::new(),
-            absent: BTreeMap::new(),
+            missing: BTreeMap::new(),
             leader: None,
             bootstrap: Vec::new(),
-            bootstrap_at: Instant::ZERO,
+            next_bootstrap_at: Instant::ZERO,
             alone_since: None,
-            book: AddressBook::default(),
+            address_book: AddressBook::default(),
             moved: BTreeMap::new(),
             dialer: Dialer::new(Rng::new(seed)),
             now: Instant::ZERO,
-            look_at: Instant::ZERO,
+            next_poll_at: Instant::ZERO,
             outputs: VecDeque::new(),
         }
     }
 
-    fn is_heard(&self, link: &Connection) -> bool {
-        link.admitted && self.now.since(link.heard) <= SILENT_AFTER
+    fn is_alive(&self, link: &Connection) -> bool {
+        link.admitted && self.now.since(link.last_heard) <= LIVENESS_TIMEOUT
     }
 
     fn is_member(&self) -> bool {
@@ -158,7 +158,7 @@ impl Membership {
 
     // --- the roster -------------------------------------------------------------------------------
 
-    fn take_roster(&mut self, roster: Arc<Roster>) {
+    fn on_roster(&mut self, roster: Arc<Roster>) {
         if Arc::ptr_eq(&roster, &self.roster) || roster == self.roster {
             return;
         }
@@ -174,22 +174,24 @@ impl Membership {
                 .zip(before.get(*node))
                 .is_some_and(|(a, b)| a.addresses == b.addresses)
         });
-        self.view = view::choose(self.me, &self.roster);
-        self.book.follow(self.me, &self.roster, &self.view);
+        self.view = view::choose_neighbors(self.me, &self.roster);
+        self.address_book.update_from_roster(self.me, &self.roster, &self.view);
         let members = self.links.keys().copied().filter(|it| self.roster.get(*it).is_some());
         for node in members.collect::<Vec<_>>() {
-            self.note_near(node);
+            self.update_near(node);
         }
-        self.look_at = self.now;
+        self.next_poll_at = self.now;
     }
 
     // --- connections ------------------------------------------------------------------------------
 
-    fn take_connection(&mut self, now: Instant, event: ConnectionEvent) {
+    fn on_connection_event(&mut self, now: Instant, event: ConnectionEvent) {
         match event {
-            ConnectionEvent::Connected { node, address, .. } => self.connected(now, node, address),
-            ConnectionEvent::Disconnected { node } => self.disconnected(now, node),
-            ConnectionEvent::DialFailed { address } => self.dialer.failed(now, &address),
+            ConnectionEvent::Connected { node, address, .. } => {
+                self.on_connected(now, node, address)
+            }
+            ConnectionEvent::Disconnected { node } => self.on_disconnected(now, node),
+            ConnectionEvent::DialFailed { address } => self.dialer.record_failure(now, &address),
         }
     }
 
@@ -198,15 +200,15 @@ impl Membership {
         self.outputs.push_back(Output::Connection(ConnectionCommand::HangUp { node, reason }));
     }
 
-    fn connected(&mut self, now: Instant, node: NodeId, address: Option<Address>) {
+    fn on_connected(&mut self, now: Instant, node: NodeId, address: Option<NodeAddress>) {
         if node == self.me {
             if let Some(address) = address {
-                self.dialer.is_self(address);
+                self.dialer.mark_local(address);
             }
             return self.hang_up(node, "it is this node itself");
         }
         if let Some(address) = &address {
-            self.dialer.connected(address);
+            self.dialer.record_connected(address);
         }
         let link = Connection {
             admitted: false,
@@ -214,25 +216,25 @@ impl Membership {
             zone: None,
             address,
             since: now,
-            heard: now,
+            last_heard: now,
             unwanted_since: None,
         };
         self.links.entry(node).or_insert(link);
-        self.absent.remove(&node);
+        self.missing.remove(&node);
     }
 
-    fn admitted(&mut self, now: Instant, node: NodeId) {
+    fn on_admitted(&mut self, now: Instant, node: NodeId) {
         let Some(link) = self.links.get_mut(&node) else { return };
-        link.heard = now;
+        link.last_heard = now;
         if link.admitted {
             return;
         }
         link.admitted = true;
         if let Some(address) = &link.address {
-            self.book.worked(node, address);
+            self.address_book.record_success(node, address);
         }
         self.outputs.push_back(Output::Up { node });
-        self.note_near(node);
+        self.update_near(node);
     }
 
     /// Returns whether this node exchanges chunks with `node`. Both ends agree once they have the same
@@ -243,7 +245,7 @@ impl Membership {
     }
 
     /// Reports whether `node` is near, if that or its zone has changed.
-    fn note_near(&mut self, node: NodeId) {
+    fn update_near(&mut self, node: NodeId) {
         let near = self.is_near(node);
         let zone = self.roster.get(node).and_then(|entry| entry.zone.clone());
         let Some(link) = self.links.get_mut(&node).filter(|link| link.admitted) else { return };
@@ -255,26 +257,26 @@ impl Membership {
         (link.near, link.zone) = (near, zone);
     }
 
-    fn disconnected(&mut self, now: Instant, node: NodeId) {
+    fn on_disconnected(&mut self, now: Instant, node: NodeId) {
         let Some(link) = self.links.remove(&node) else { return };
-        let good = link.admitted && now.since(link.since) >= LASTED;
+        let good = link.admitted && now.since(link.since) >= STABLE_CONNECTION_DURATION;
         let known = link.address.into_iter().chain(self.addresses(node)).collect_set();
         for address in known {
             match good {
-                true => self.dialer.lasted(now, &address),
+                true => self.dialer.record_stable(now, &address),
                 // An address that is refused each time is dialed ever more rarely.
-                false => self.dialer.failed(now, &address),
+                false => self.dialer.record_failure(now, &address),
             }
         }
         if link.admitted {
             self.outputs.push_back(Output::Down { node });
         }
-        self.look_at = now;
+        self.next_poll_at = now;
     }
 
     /// Returns the addresses at which `node` may be reached, best first.
-    fn addresses(&self, node: NodeId) -> Vec<Address> {
-        let known = match self.book.addresses(node) {
+    fn addresses(&self, node: NodeId) -> Vec<NodeAddress> {
+        let known = match self.address_book.addresses(node) {
             [] => self.roster.get(node).map(|it| address_book::merge(&it.addresses, &[])),
             known => Some(known.to_vec()),
         };
@@ -284,71 +286,71 @@ impl Membership {
 
     // --- dialing and hanging up -------------------------------------------------------------------
 
-    fn look(&mut self, now: Instant) {
-        if now < self.look_at {
+    fn poll_connections(&mut self, now: Instant) {
+        if now < self.next_poll_at {
             return;
         }
         self.dialer.expire(now);
-        self.note_absent(now);
-        self.note_alone(now);
-        self.dial_absent(now);
-        self.dial_book(now);
+        self.update_missing(now);
+        self.update_alone_since(now);
+        self.dial_missing(now);
+        self.dial_address_book(now);
         self.dial_bootstrap(now);
-        self.leave_unwanted(now);
-        if let Some(book) = self.book.write(now) {
-            self.outputs.push_back(Output::Remember(book));
+        self.close_unwanted(now);
+        if let Some(book) = self.address_book.take_pending_write(now) {
+            self.outputs.push_back(Output::SaveAddressBook(book));
         }
-        let calm = self.absent.is_empty() && self.alone_since.is_none();
-        self.look_at = now.after(if calm { LOOK_RARELY } else { LOOK_EVERY });
+        let idle = self.missing.is_empty() && self.alone_since.is_none();
+        self.next_poll_at = now.after(if idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
     }
 
-    fn note_absent(&mut self, now: Instant) {
+    fn update_missing(&mut self, now: Instant) {
         let wanted = self.view.iter().chain(&self.leader).copied();
-        let absent: Vec<_> =
+        let missing: Vec<_> =
             wanted.filter(|node| *node != self.me && !self.links.contains_key(node)).collect();
-        self.absent.retain(|node, _| absent.contains(node));
-        for node in absent {
-            self.absent.entry(node).or_insert(Absent { since: now, dialed: None });
+        self.missing.retain(|node, _| missing.contains(node));
+        for node in missing {
+            self.missing.entry(node).or_insert(MissingPeer { since: now, dialed: None });
         }
     }
 
-    fn note_alone(&mut self, now: Instant) {
-        let alone = !self.links.values().any(|link| self.is_heard(link));
+    fn update_alone_since(&mut self, now: Instant) {
+        let alone = !self.links.values().any(|link| self.is_alive(link));
         self.alone_since = alone.then(|| self.alone_since.unwrap_or(now));
     }
 
-    fn dial_absent(&mut self, now: Instant) {
-        for (node, absent) in self.absent.clone() {
+    fn dial_missing(&mut self, now: Instant) {
+        for (node, missing) in self.missing.clone() {
             // The leader does not dial nodes outside its view, so do not wait for it.
-            let theirs = node < self.me && self.view.contains(&node);
-            let too_early = theirs && now.since(absent.since) < GRACE;
-            let waiting = absent.dialed.is_some_and(|at| now.since(at) < NEXT_ADDRESS_AFTER);
+            let peer_dials_first = node < self.me && self.view.contains(&node);
+            let too_early = peer_dials_first && now.since(missing.since) < DIAL_GRACE_PERIOD;
+            let waiting = missing.dialed.is_some_and(|at| now.since(at) < NEXT_ADDRESS_DELAY);
             if too_early || waiting {
                 continue;
             }
             let addresses = self.addresses(node);
             let dialed = addresses.into_iter().any(|it| self.dial(now, it, Some(node)));
-            if let Some(absent) = self.absent.get_mut(&node).filter(|_| dialed) {
-                absent.dialed = Some(now);
+            if let Some(missing) = self.missing.get_mut(&node).filter(|_| dialed) {
+                missing.dialed = Some(now);
             }
         }
     }
 
     /// Returns whether this node must find the mesh by other means than the roster.
-    fn is_lost(&self, now: Instant) -> bool {
-        let patience = if self.is_member() { ALONE_FOR } else { Duration::ZERO };
-        self.alone_since.is_some_and(|since| now.since(since) >= patience)
+    fn is_isolated(&self, now: Instant) -> bool {
+        let delay = if self.is_member() { FALLBACK_DIAL_DELAY } else { Duration::ZERO };
+        self.alone_since.is_some_and(|since| now.since(since) >= delay)
     }
 
-    fn dial_book(&mut self, now: Instant) {
-        if !self.is_lost(now) {
+    fn dial_address_book(&mut self, now: Instant) {
+        if !self.is_isolated(now) {
             return;
         }
         let unlinked = |node: &NodeId| !self.links.contains_key(node) && !self.wants(*node);
-        let mut nodes: Vec<_> = self.book.nodes().filter(unlinked).collect();
+        let mut nodes: Vec<_> = self.address_book.nodes().filter(unlinked).collect();
         self.dialer.shuffle(&mut nodes);
         for node in nodes {
-            if self.dialer.in_flight() >= BOOK_DIALS {
+            if self.dialer.in_flight() >= ADDRESS_BOOK_DIALS_MAX {
                 return;
             }
             for address in self.addresses(node) {
@@ -358,49 +360,51 @@ impl Membership {
     }
 
     fn dial_bootstrap(&mut self, now: Instant) {
-        let rarely = !self.absent.is_empty() && now >= self.bootstrap_at;
-        if self.is_member() && !self.is_lost(now) && !rarely {
+        let retry_due = !self.missing.is_empty() && now >= self.next_bootstrap_at;
+        if self.is_member() && !self.is_isolated(now) && !retry_due {
             return;
         }
-        self.bootstrap_at = now.after(BOOTSTRAP_EVERY);
+        self.next_bootstrap_at = now.after(BOOTSTRAP_INTERVAL);
         for address in self.bootstrap.clone() {
-            if !self.is_linked_at(&address) {
+            if !self.is_connected_at(&address) {
                 self.dial(now, address, None);
             }
         }
     }
 
-    fn is_linked_at(&self, address: &Address) -> bool {
+    fn is_connected_at(&self, address: &NodeAddress) -> bool {
         let mut links = self.links.iter();
         links.any(|(node, link)| {
             link.address.as_ref() == Some(address) || self.addresses(*node).contains(address)
         })
     }
 
-    fn dial(&mut self, now: Instant, address: Address, expect: Option<NodeId>) -> bool {
+    fn dial(&mut self, now: Instant, address: NodeAddress, expect: Option<NodeId>) -> bool {
         let recorded = self.roster.get(self.me).map(|it| &it.addresses);
-        let own = self.moved.get(&self.me).or(recorded).is_some_and(|it| it.contains(&address));
-        let may = !own && self.dialer.may_dial(now, &address);
-        if may {
+        let is_local =
+            self.moved.get(&self.me).or(recorded).is_some_and(|it| it.contains(&address));
+        let allowed = !is_local && self.dialer.try_start_dial(now, &address);
+        if allowed {
             let dial = ConnectionCommand::Dial { address, expect };
             self.outputs.push_back(Output::Connection(dial));
         }
-        may
+        allowed
     }
 
-    fn leave_unwanted(&mut self, now: Instant) {
+    fn close_unwanted(&mut self, now: Instant) {
         // A candidate keeps all its connections: it joins through them, and does not know its neighbors yet.
         let settled = self.is_member();
         let (leader, roster) = (self.leader, &self.roster);
         let mut unwanted = Vec::new();
         for (node, link) in &mut self.links {
-            let own = link.admitted && link.address.is_some() && roster.get(*node).is_some();
-            if !settled || !own || link.near || leader == Some(*node) {
+            let dialed_by_us =
+                link.admitted && link.address.is_some() && roster.get(*node).is_some();
+            if !settled || !dialed_by_us || link.near || leader == Some(*node) {
                 link.unwanted_since = None;
                 continue;
             }
             let since = *link.unwanted_since.get_or_insert(now);
-            if now.since(since) >= UNWANTED_FOR {
+            if now.since(since) >= UNWANTED_CLOSE_DELAY {
                 link.unwanted_since = Some(now); // repeated if the connection stays open
                 unwanted.push(*node);
             }
@@ -419,29 +423,29 @@ impl Machine for Membership {
         self.now = now;
         match input {
             Input::Timeout => {}
-            Input::Roster(roster) => self.take_roster(roster),
+            Input::Roster(roster) => self.on_roster(roster),
             Input::Bootstrap(mut addresses) => {
                 addresses.truncate(BOOTSTRAP_MAX);
                 self.bootstrap = addresses;
             }
-            Input::Remembered(book) => self.book.restore(&book),
-            Input::Connection(event) => self.take_connection(now, event),
-            Input::Admitted { node } => self.admitted(now, node),
-            Input::Heard { node } => {
+            Input::RestoreAddressBook(book) => self.address_book.restore(&book),
+            Input::Connection(event) => self.on_connection_event(now, event),
+            Input::Admitted { node } => self.on_admitted(now, node),
+            Input::FrameReceived { node } => {
                 if let Some(link) = self.links.get_mut(&node) {
-                    link.heard = now;
+                    link.last_heard = now;
                 }
             }
             Input::Moved { node, addresses } => {
                 self.moved.insert(node, addresses);
-                self.look_at = now;
+                self.next_poll_at = now;
             }
             Input::Leader(leader) => {
                 self.leader = leader;
-                self.look_at = now;
+                self.next_poll_at = now;
             }
         }
-        self.look(now);
+        self.poll_connections(now);
     }
 
     fn poll_output(&mut self) -> Option<Output> {
@@ -449,17 +453,17 @@ impl Machine for Membership {
     }
 
     fn poll_timeout(&self) -> Option<Instant> {
-        Some(self.look_at)
+        Some(self.next_poll_at)
     }
 
     fn check(&self) {
         let is_other = !self.links.contains_key(&self.me);
-        assertion::holds(is_other, || "a node is connected to itself".to_owned());
+        assertion::invariant(is_other, || "a node is connected to itself".to_owned());
         for (node, link) in &self.links {
-            assertion::holds(link.admitted || !link.near, || {
+            assertion::invariant(link.admitted || !link.near, || {
                 format!("{node:?} gets chunks, and has not proved its membership")
             });
-            assertion::holds(!self.absent.contains_key(node), || {
+            assertion::invariant(!self.missing.contains_key(node), || {
                 format!("{node:?} is connected, and counts as absent")
             });
         }

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
-use crate::membership::Address;
-use crate::membership::circles::Circles;
-use crate::membership::view::ZONE_CIRCLE_MIN;
+use crate::membership::NodeAddress;
+use crate::membership::rings::HashRings;
+use crate::membership::view::ZONE_RING_MEMBERS_MIN;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ZoneName};
 
@@ -17,7 +17,7 @@ pub struct RosterEntry {
     /// Zone of the member.
     pub zone: Option<ZoneName>,
     /// Addresses at which the member is reached.
-    pub addresses: Vec<Address>,
+    pub addresses: Vec<NodeAddress>,
     /// Whether the member is a voter.
     pub voter: bool,
 }
@@ -27,7 +27,7 @@ pub struct RosterEntry {
 pub struct Roster {
     entries: BTreeMap<NodeId, RosterEntry>,
     voters: BTreeSet<NodeId>,
-    circles: OnceLock<Circles>,
+    rings: OnceLock<HashRings>,
 }
 
 impl PartialEq for Roster {
@@ -41,7 +41,7 @@ impl FromIterator<RosterEntry> for Roster {
         let entries = entries.into_iter().map(|entry| (entry.node, entry)).collect_map();
         let voters =
             entries.values().filter(|entry| entry.voter).map(|entry| entry.node).collect_set();
-        Self { entries, voters, circles: OnceLock::new() }
+        Self { entries, voters, rings: OnceLock::new() }
     }
 }
 
@@ -71,7 +71,7 @@ impl Roster {
         self.voters.iter().copied()
     }
 
-    pub(super) fn circles(&self) -> &Circles {
-        self.circles.get_or_init(|| Circles::of(&self.entries, ZONE_CIRCLE_MIN))
+    pub(super) fn rings(&self) -> &HashRings {
+        self.rings.get_or_init(|| HashRings::new(&self.entries, ZONE_RING_MEMBERS_MIN))
     }
 }

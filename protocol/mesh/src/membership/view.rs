@@ -22,22 +22,22 @@ pub(super) const NEIGHBORS_MIN: usize = 24;
 
 /// Maximum number of members with which this minimum is enforced. In a larger mesh, neighbors rarely
 /// coincide, and a node then has one or two fewer.
-const COINCIDE_MAX: usize = 256;
+const FILL_MEMBERS_MAX: usize = 256;
 
 /// Minimum number of members of a zone with a circle of its own. Fewer cannot fill [`ZONE_REACH`].
-pub(super) const ZONE_CIRCLE_MIN: usize = 2 * ZONE_REACH + 1;
+pub(super) const ZONE_RING_MEMBERS_MIN: usize = 2 * ZONE_REACH + 1;
 
 /// Returns the neighbors of `me`, not counting the leader.
-pub(super) fn choose(me: NodeId, roster: &Roster) -> BTreeSet<NodeId> {
+pub(super) fn choose_neighbors(me: NodeId, roster: &Roster) -> BTreeSet<NodeId> {
     if roster.len() <= FULL_MESH_MAX {
         return roster.nodes().filter(|node| *node != me).collect_set();
     }
-    let circles = roster.circles();
-    let mut view = circles.in_mesh(me).collect_set();
+    let rings = roster.rings();
+    let mut view = rings.in_mesh(me).collect_set();
     if let Some(entry) = roster.get(me) {
-        view.extend(circles.in_zone(me, &entry.zone, ZONE_REACH));
+        view.extend(rings.in_zone(me, &entry.zone, ZONE_REACH));
     }
-    fill(me, roster, &mut view);
+    fill_to_minimum(me, roster, &mut view);
     if roster.get(me).is_some_and(|entry| entry.voter) {
         view.extend(roster.voters().filter(|node| *node != me));
     }
@@ -47,12 +47,12 @@ pub(super) fn choose(me: NodeId, roster: &Roster) -> BTreeSet<NodeId> {
 /// Returns whether `other` has chosen `me` although `me` has not chosen it. That happens only if `other` was
 /// short of neighbors: choices on the circles and among voters are mutual.
 pub(super) fn is_chosen_by(other: NodeId, me: NodeId, roster: &Roster) -> bool {
-    roster.len() <= COINCIDE_MAX && choose(other, roster).contains(&me)
+    roster.len() <= FILL_MEMBERS_MAX && choose_neighbors(other, roster).contains(&me)
 }
 
 /// Adds the nodes whose hash with `me` is lowest, until there are enough.
-fn fill(me: NodeId, roster: &Roster, view: &mut BTreeSet<NodeId>) {
-    if view.len() >= NEIGHBORS_MIN || roster.len() > COINCIDE_MAX {
+fn fill_to_minimum(me: NodeId, roster: &Roster, view: &mut BTreeSet<NodeId>) {
+    if view.len() >= NEIGHBORS_MIN || roster.len() > FILL_MEMBERS_MAX {
         return;
     }
     let others = roster.nodes().filter(|node| *node != me && !view.contains(node));

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use super::object::News;
+use super::object::PendingAnnouncements;
 use super::{ObjectId, SwarmMessage};
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
@@ -12,32 +12,32 @@ use super::machine::Swarm;
 
 /// Timing of the announcements to a neighbor.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
+pub struct AnnounceTiming {
     /// Delay of announcements that nobody waits for. Most of them then travel with a promise. Each message wakes its
     /// receiver, whatever its size.
-    pub batch: Duration,
+    pub batch_delay: Duration,
     /// Minimum interval between urgent announcements to one neighbor, which are otherwise sent at once or on
     /// the next beat. On a fast link this puts several chunks into one message.
     pub urgent_gap: Duration,
     /// Announcements are sent at multiples of this interval, to all neighbors together. With zero, each is
     /// sent at its own time.
-    pub beat: Duration,
+    pub tick: Duration,
 }
 
-impl Default for Pace {
+impl Default for AnnounceTiming {
     fn default() -> Self {
         Self {
-            batch: Duration::from_millis(600),
+            batch_delay: Duration::from_millis(600),
             urgent_gap: Duration::from_millis(5),
-            beat: Duration::ZERO,
+            tick: Duration::ZERO,
         }
     }
 }
 
-impl Pace {
-    fn on_beat(&self, at: Instant) -> Instant {
-        match u64::try_from(self.beat.as_micros()) {
-            Ok(beat @ 1..) => Instant::from_micros(at.as_micros().div_ceil(beat) * beat),
+impl AnnounceTiming {
+    fn align_to_tick(&self, at: Instant) -> Instant {
+        match u64::try_from(self.tick.as_micros()) {
+            Ok(tick @ 1..) => Instant::from_micros(at.as_micros().div_ceil(tick) * tick),
             _ => at,
         }
     }
@@ -47,11 +47,11 @@ impl Pace {
 const SOON_GAP: Duration = Duration::from_millis(100);
 
 /// Maximum number of chunks in one message: a few KiB, far below the largest control frame.
-const NEWS_MAX: usize = 1_024;
+const ANNOUNCED_CHUNKS_MAX: usize = 1_024;
 
 /// Urgency with which a neighbor is told of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Tell {
+pub(super) enum AnnounceUrgency {
     /// The neighbor will get the chunk from this node without a request.
     Owed,
     /// The neighbor waits for the news: it has more to send, or nobody else near it has the chunk.
@@ -65,40 +65,42 @@ pub(super) enum Tell {
 /// Schedule of the announcements that have not been sent yet.
 #[derive(Debug)]
 pub(super) struct Announcements {
-    pace: Pace,
+    pace: AnnounceTiming,
     due: BTreeSet<(Instant, ObjectId, NodeId)>,
 }
 
 impl Announcements {
-    pub fn new(pace: Pace) -> Self {
+    pub fn new(pace: AnnounceTiming) -> Self {
         Self { pace, due: BTreeSet::new() }
     }
 
     /// Adds a chunk to the announcements for a neighbor and schedules them. Returns true if they are due now.
-    pub fn note(
+    pub fn add(
         &mut self,
         now: Instant,
         (id, node): (ObjectId, NodeId),
-        news: &mut News,
+        pending: &mut PendingAnnouncements,
         index: u32,
-        how: Tell,
+        urgency: AnnounceUrgency,
     ) -> bool {
-        if how == Tell::Owed {
-            news.owed.push(index);
+        if urgency == AnnounceUrgency::Owed {
+            pending.owed.push(index);
         } else {
-            news.have.push(index);
+            pending.have.push(index);
         }
-        let full = news.have.len() + news.owed.len() >= NEWS_MAX;
-        let after = |gap| self.pace.on_beat(news.last.map_or(now, |last| now.max(last.after(gap))));
-        let at = match how {
-            _ if full => now,
-            Tell::Owed | Tell::Now => after(self.pace.urgent_gap),
-            Tell::Soon => after(SOON_GAP),
-            Tell::Later => self.pace.on_beat(now.after(self.pace.batch)),
+        let full = pending.have.len() + pending.owed.len() >= ANNOUNCED_CHUNKS_MAX;
+        let after = |gap| {
+            self.pace.align_to_tick(pending.last_sent.map_or(now, |last| now.max(last.after(gap))))
         };
-        let sooner = news.due.is_none_or(|due| at < due);
+        let at = match urgency {
+            _ if full => now,
+            AnnounceUrgency::Owed | AnnounceUrgency::Now => after(self.pace.urgent_gap),
+            AnnounceUrgency::Soon => after(SOON_GAP),
+            AnnounceUrgency::Later => self.pace.align_to_tick(now.after(self.pace.batch_delay)),
+        };
+        let sooner = pending.due.is_none_or(|due| at < due);
         if sooner {
-            let old = news.due.replace(at);
+            let old = pending.due.replace(at);
             old.map(|old| self.due.remove(&(old, id, node)));
             self.due.insert((at, id, node));
         }
@@ -106,54 +108,64 @@ impl Announcements {
     }
 
     /// Returns the time of the next announcement.
-    pub fn next(&self) -> Option<Instant> {
+    pub fn next_due(&self) -> Option<Instant> {
         self.due.first().map(|(at, ..)| *at)
     }
 }
 
 impl Swarm {
     /// Schedules the announcement of a chunk to one neighbor.
-    pub(super) fn tell(&mut self, now: Instant, id: ObjectId, node: NodeId, index: u32, how: Tell) {
+    pub(super) fn announce_to(
+        &mut self,
+        now: Instant,
+        id: ObjectId,
+        node: NodeId,
+        index: u32,
+        urgency: AnnounceUrgency,
+    ) {
         let view = self.objects.get_mut(&id).and_then(|object| object.views.get_mut(&node));
         let Some(view) = view else { return };
-        if self.announcements.note(now, (id, node), &mut view.news, index, how) {
+        if self.announcements.add(now, (id, node), &mut view.announcements, index, urgency) {
             self.flush(now, id, node);
         }
     }
 
     /// Sends the announcements for a neighbor now, if they confirm a chunk of that neighbor.
-    pub(super) fn send_receipts(&mut self, now: Instant, id: ObjectId, node: NodeId) {
+    pub(super) fn send_acks(&mut self, now: Instant, id: ObjectId, node: NodeId) {
         let view = self.objects.get(&id).and_then(|object| object.views.get(&node));
-        if view.is_some_and(|view| view.news.has_receipt) {
+        if view.is_some_and(|view| view.announcements.has_ack) {
             self.flush(now, id, node);
         }
     }
 
     /// Sends the announcements that are due.
     pub(super) fn flush_due(&mut self, now: Instant) {
-        let due = |it: &Announcements| it.due.first().filter(|(at, ..)| *at <= now).copied();
+        let due =
+            |schedule: &Announcements| schedule.due.first().filter(|(at, ..)| *at <= now).copied();
         while let Some((_, id, node)) = due(&self.announcements) {
             self.flush(now, id, node);
         }
     }
 
     pub(super) fn flush(&mut self, now: Instant, object: ObjectId, node: NodeId) {
-        let Some((indexes, owed)) = self.take_news(object, node, Some(now)) else { return };
+        let Some((indexes, owed)) = self.take_announcements(object, node, Some(now)) else {
+            return;
+        };
         self.send(node, SwarmMessage::Have { object, indexes, owed });
     }
 
     /// Removes and returns the unsent announcements for a neighbor, or `None` if there are none.
-    pub(super) fn take_news(
+    pub(super) fn take_announcements(
         &mut self,
         id: ObjectId,
         node: NodeId,
         sent: Option<Instant>,
     ) -> Option<(Vec<u32>, Vec<u32>)> {
         let view = self.objects.get_mut(&id).and_then(|object| object.views.get_mut(&node))?;
-        let news = &mut view.news;
-        let due = news.due.take()?;
+        let pending = &mut view.announcements;
+        let due = pending.due.take()?;
         self.announcements.due.remove(&(due, id, node));
-        (news.last, news.has_receipt) = (sent.or(news.last), false);
-        Some((core::mem::take(&mut news.have), core::mem::take(&mut news.owed)))
+        (pending.last_sent, pending.has_ack) = (sent.or(pending.last_sent), false);
+        Some((core::mem::take(&mut pending.have), core::mem::take(&mut pending.owed)))
     }
 }

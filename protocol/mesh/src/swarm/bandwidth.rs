@@ -42,7 +42,7 @@ impl FromStr for Rate {
             .trim()
             .parse::<f64>()
             .ok()
-            .zip(bits_of(unit))
+            .zip(unit_to_bits(unit))
             .map(|(number, bits)| number * bits);
         let bits = bits.filter(|bits| bits.is_finite() && *bits >= RATE_MIN);
         bits.and_then(|bits| NonZeroU64::new((bits / 8.0) as u64)).map(Self).ok_or(RateError)
@@ -50,7 +50,7 @@ impl FromStr for Rate {
 }
 
 /// Returns the bits in a second that a unit stands for. `mb/s` may mean bits or bytes, and has none.
-fn bits_of(unit: &str) -> Option<f64> {
+fn unit_to_bits(unit: &str) -> Option<f64> {
     let prefixes = [
         ("ki", 1024.0),
         ("mi", 1_048_576.0),
@@ -79,18 +79,18 @@ pub(super) struct Throttle {
 impl Throttle {
     pub fn charge(&mut self, now: Instant, bytes: u64, limit: Option<Rate>) {
         let Some(Rate(rate)) = limit else { return };
-        let takes = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
-        self.used_until = self.used_until.max(now).after(takes);
+        let duration = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
+        self.used_until = self.used_until.max(now).after(duration);
     }
 
     /// Returns the time from which more bytes may go; `None` if they may now.
-    pub fn closed_until(&self, now: Instant) -> Option<Instant> {
+    pub fn blocked_until(&self, now: Instant) -> Option<Instant> {
         let wait = self.used_until.since(now).saturating_sub(BURST);
         (!wait.is_zero()).then(|| now.after(wait))
     }
 
     pub fn is_open(&self, now: Instant) -> bool {
-        self.closed_until(now).is_none()
+        self.blocked_until(now).is_none()
     }
 }
 

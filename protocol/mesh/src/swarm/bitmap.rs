@@ -24,7 +24,7 @@ pub enum BitmapError {
 
 /// Set of numbers below [`len`](Bitmap::len). A decoded set has at most [`CHUNKS_MAX`] bits.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Packed", into = "Packed")]
+#[serde(try_from = "PackedBitmap", into = "PackedBitmap")]
 pub struct Bitmap {
     len: u32,
     ones: u32,
@@ -33,7 +33,7 @@ pub struct Bitmap {
 
 /// Wire format of a bitmap. The two most common ones take only a few bytes.
 #[derive(Clone, Serialize, Deserialize)]
-enum Packed {
+enum PackedBitmap {
     Empty(u32),
     Full(u32),
     Some {
@@ -111,10 +111,10 @@ impl Bitmap {
 
     /// Returns the numbers in the set, ascending. Takes one step per word and per number.
     pub fn iter(&self) -> impl Iterator<Item = u32> + '_ {
-        self.words.iter().zip(0u32..).flat_map(|(&word, place)| {
+        self.words.iter().zip(0u32..).flat_map(|(&word, word_index)| {
             let next = |left: &u64| Some(left & (left - 1)).filter(|&left| left != 0);
             core::iter::successors(Some(word).filter(|&word| word != 0), next)
-                .map(move |left| place * WORD_BITS + left.trailing_zeros())
+                .map(move |left| word_index * WORD_BITS + left.trailing_zeros())
         })
     }
 }
@@ -129,7 +129,7 @@ fn words_for(len: u32) -> usize {
     len.div_ceil(WORD_BITS) as usize
 }
 
-impl From<Bitmap> for Packed {
+impl From<Bitmap> for PackedBitmap {
     fn from(bitmap: Bitmap) -> Self {
         let len = bitmap.len;
         if bitmap.ones == 0 {
@@ -144,18 +144,19 @@ impl From<Bitmap> for Packed {
     }
 }
 
-impl TryFrom<Packed> for Bitmap {
+impl TryFrom<PackedBitmap> for Bitmap {
     type Error = BitmapError;
 
-    fn try_from(packed: Packed) -> Result<Self, BitmapError> {
-        let (Packed::Empty(len) | Packed::Full(len) | Packed::Some { len, .. }) = packed;
+    fn try_from(packed: PackedBitmap) -> Result<Self, BitmapError> {
+        let (PackedBitmap::Empty(len) | PackedBitmap::Full(len) | PackedBitmap::Some { len, .. }) =
+            packed;
         if len > CHUNKS_MAX {
             return Err(BitmapError::TooLong(len));
         }
         match packed {
-            Packed::Empty(len) => Ok(Self::empty(len)),
-            Packed::Full(len) => Ok(Self::full(len)),
-            Packed::Some { len, bytes } => unpack(len, &bytes),
+            PackedBitmap::Empty(len) => Ok(Self::empty(len)),
+            PackedBitmap::Full(len) => Ok(Self::full(len)),
+            PackedBitmap::Some { len, bytes } => unpack(len, &bytes),
         }
     }
 }
@@ -183,7 +184,7 @@ mod tests {
     use baton_base::codec;
 
     #[test]
-    fn numbers_go_in_and_out_once() {
+    fn insert_and_remove_report_whether_the_set_changed() {
         let mut set = Bitmap::empty(70);
         assert!(set.insert(0) && set.insert(69) && set.insert(64));
         assert!(!set.insert(69) && !set.insert(70));
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_survives_the_wire() {
+    fn empty_full_and_partial_bitmaps_round_trip() {
         for len in [0, 1, 63, 64, 65, 1000] {
             let mut some = Bitmap::empty(len);
             some.insert(len / 2);
@@ -206,13 +207,13 @@ mod tests {
     }
 
     #[test]
-    fn lies_about_the_size_are_refused() {
+    fn inconsistent_sizes_are_rejected() {
         for packed in [
-            Packed::Full(CHUNKS_MAX + 1),
-            Packed::Empty(u32::MAX),
-            Packed::Some { len: 9, bytes: vec![1] },
-            Packed::Some { len: 9, bytes: vec![1, 2] },
-            Packed::Some { len: 9, bytes: vec![1, 1, 0] },
+            PackedBitmap::Full(CHUNKS_MAX + 1),
+            PackedBitmap::Empty(u32::MAX),
+            PackedBitmap::Some { len: 9, bytes: vec![1] },
+            PackedBitmap::Some { len: 9, bytes: vec![1, 2] },
+            PackedBitmap::Some { len: 9, bytes: vec![1, 1, 0] },
         ] {
             assert!(codec::decode::<Bitmap>(&codec::encode(&packed)).is_err());
         }

@@ -9,7 +9,7 @@ use baton_base::id::{NodeId, ReleaseId, ZoneName};
 
 /// Object that this node wants, or has and serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Want {
+pub struct WantedObject {
     /// Id of the object.
     pub object: ObjectId,
     /// Chunks of the object in order, at most [`CHUNKS_MAX`](super::CHUNKS_MAX).
@@ -93,7 +93,7 @@ pub enum TransferCommand {
 pub enum Input {
     /// The node wants or serves an object. Ignored if the object is known, if `have` does not fit `chunks`,
     /// or if [`OBJECTS_MAX`](super::OBJECTS_MAX) objects are known already.
-    Want(Want),
+    Want(WantedObject),
     /// The node neither wants nor serves the object any more.
     Forget {
         /// The object.

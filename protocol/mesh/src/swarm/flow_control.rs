@@ -22,60 +22,65 @@ const BUDGET_MAX: u64 = 64 * 1024 * 1024;
 /// may wait for other news.
 const CREDIT_FACTOR: u64 = 3;
 /// Interval at which the rate is measured.
-const WINDOW: Duration = Duration::from_millis(500);
+const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Incoming data and its limits.
 #[derive(Debug)]
 pub(super) struct FlowControl {
     window_start: Instant,
     window_bytes: u64,
-    per_second: u64,
-    asked: u64,
+    bytes_per_second: u64,
+    requested_bytes: u64,
 }
 
 impl FlowControl {
     pub fn new() -> Self {
-        Self { window_start: Instant::ZERO, window_bytes: 0, per_second: 0, asked: 0 }
+        Self {
+            window_start: Instant::ZERO,
+            window_bytes: 0,
+            bytes_per_second: 0,
+            requested_bytes: 0,
+        }
     }
 
     /// Records that bytes were requested.
-    pub fn asked(&mut self, bytes: u32) {
-        self.asked += u64::from(bytes);
+    pub fn on_requested(&mut self, bytes: u32) {
+        self.requested_bytes += u64::from(bytes);
     }
 
     /// Records that a request for so many bytes has ended.
-    pub fn ended(&mut self, bytes: u32) {
-        self.asked = self.asked.saturating_sub(u64::from(bytes));
+    pub fn on_request_ended(&mut self, bytes: u32) {
+        self.requested_bytes = self.requested_bytes.saturating_sub(u64::from(bytes));
     }
 
     /// Records that bytes arrived.
-    pub fn arrived(&mut self, bytes: u32) {
+    pub fn on_received(&mut self, bytes: u32) {
         self.window_bytes += u64::from(bytes);
     }
 
     /// Measures the rate, at most once per window.
     pub fn measure(&mut self, now: Instant) {
         let passed = now.since(self.window_start);
-        if passed < WINDOW {
+        if passed < MEASURE_INTERVAL {
             return;
         }
         let micros = u64::try_from(passed.as_micros()).unwrap_or(u64::MAX);
         let rate = self.window_bytes.saturating_mul(1_000_000) / micros.max(1);
-        self.per_second = (self.per_second + rate).div_ceil(2).max(rate);
+        self.bytes_per_second = (self.bytes_per_second + rate).div_ceil(2).max(rate);
         (self.window_start, self.window_bytes) = (now, 0);
     }
 
     /// Returns the number of bytes that may be on their way to this node.
     pub fn budget(&self) -> u64 {
-        let bytes = u128::from(self.per_second) * BUDGET_TIME.as_millis() / 1_000;
+        let bytes = u128::from(self.bytes_per_second) * BUDGET_TIME.as_millis() / 1_000;
         u64::try_from(bytes).unwrap_or(u64::MAX).clamp(BUDGET_MIN, BUDGET_MAX)
     }
 
     /// Returns whether so many more bytes may be requested.
-    pub fn may_ask(&self, bytes: u32) -> bool {
+    pub fn may_request(&self, bytes: u32) -> bool {
         let least = (u64::from(bytes) * CHUNKS_MIN).min(BUDGET_MAX);
         let budget = self.budget().max(least);
-        self.asked == 0 || self.asked + u64::from(bytes) <= budget
+        self.requested_bytes == 0 || self.requested_bytes + u64::from(bytes) <= budget
     }
 
     /// Returns the number of bytes that each of `senders` may have on their way without a request.
@@ -90,11 +95,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_chunks_come_several_at_once_whatever_the_rate() {
+    fn several_large_chunks_may_be_in_flight_at_any_rate() {
         let chunks_of = |bytes: u32| {
             let (mut flow_control, mut count) = (FlowControl::new(), 0);
-            while flow_control.may_ask(bytes) {
-                flow_control.asked(bytes);
+            while flow_control.may_request(bytes) {
+                flow_control.on_requested(bytes);
                 count += 1;
             }
             count
@@ -106,12 +111,12 @@ mod tests {
     fn the_budget_follows_the_rate() {
         let mut flow_control = FlowControl::new();
         assert_eq!(flow_control.budget(), BUDGET_MIN);
-        flow_control.arrived(50_000_000);
+        flow_control.on_received(50_000_000);
         flow_control.measure(Instant::from_micros(500_000));
         assert_eq!(flow_control.budget(), 50_000_000);
-        flow_control.asked(50_000_000);
-        assert!(!flow_control.may_ask(1));
-        flow_control.ended(1);
-        assert!(flow_control.may_ask(1));
+        flow_control.on_requested(50_000_000);
+        assert!(!flow_control.may_request(1));
+        flow_control.on_request_ended(1);
+        assert!(flow_control.may_request(1));
     }
 }

@@ -13,12 +13,12 @@ pub struct ObjectId {
     /// Release that the object is a part of.
     pub release: ReleaseId,
     /// Part of the release.
-    pub part: Part,
+    pub part: ReleasePart,
 }
 
 /// The two objects that make up a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Part {
+pub enum ReleasePart {
     /// Encoded manifest. The header of the release lists its chunks.
     Manifest,
     /// Contents of the files. The manifest lists their chunks.
@@ -28,8 +28,8 @@ pub enum Part {
 impl fmt::Display for ObjectId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let part = match self.part {
-            Part::Manifest => "manifest",
-            Part::Content => "content",
+            ReleasePart::Manifest => "manifest",
+            ReleasePart::Content => "content",
         };
         write!(f, "{}/{part}", self.release.short())
     }

@@ -46,14 +46,14 @@ mod tests;
 mod uploads;
 mod zones;
 
-pub use announce::Pace;
+pub use announce::AnnounceTiming;
 pub use bandwidth::{Bandwidth, Rate, RateError};
 pub use bitmap::{Bitmap, BitmapError};
 pub use event::{
-    Input, Misbehavior, Output, TransferCommand, TransferEvent, TransferProgress, Want,
+    Input, Misbehavior, Output, TransferCommand, TransferEvent, TransferProgress, WantedObject,
 };
 pub use machine::{Swarm, SwarmConfig};
-pub use message::{ObjectId, Part, SwarmMessage};
+pub use message::{ObjectId, ReleasePart, SwarmMessage};
 
 /// Maximum number of chunks in one object, so that its bitmap (128 KiB) fits well into a control frame.
 /// Enough for 64 GiB in chunks of 64 KiB; the chunker uses larger ones from 16 GiB on.

@@ -10,18 +10,18 @@ use baton_base::id::{NodeId, ZoneName};
 use baton_base::time::Instant;
 
 /// Expected response time of a neighbor that has not answered yet: long enough for a slow link.
-const EXPECTED_FIRST: Duration = Duration::from_millis(1_000);
+const RESPONSE_TIME_INITIAL: Duration = Duration::from_millis(1_000);
 /// Minimum expected response time. A disk or a scheduler may take as long.
-const EXPECTED_MIN: Duration = Duration::from_millis(100);
+const RESPONSE_TIME_MIN: Duration = Duration::from_millis(100);
 /// Maximum expected response time. A slower neighbor is as good as silent.
-const EXPECTED_MAX: Duration = Duration::from_secs(15);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 /// Number of late requests in a row after which a neighbor is suspended.
 const STRIKES_MAX: u32 = 6;
 /// Durations of the suspensions.
-const SUSPENSION: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
+const SUSPENSION_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
 /// Number of bytes that a neighbor accepts without a request before it has sent its credit: one of the
 /// largest chunks of an ordinary release.
-const CREDIT_FIRST: u64 = 256 * 1024;
+const CREDIT_INITIAL: u64 = 256 * 1024;
 /// Time after which an unacknowledged chunk no longer counts against the credit.
 const UNACKED_AGE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of unacknowledged chunks that are remembered for each neighbor.
@@ -32,38 +32,38 @@ const BUDGET_PER_SECOND: u64 = 50_000;
 /// Maximum budget that a neighbor can save up: two bitmaps of a large object or a thousand batches.
 const BUDGET_MAX: u64 = 200_000;
 /// Minimum interval between two reports of a flood.
-const FLOOD_REPORT_EVERY: Duration = Duration::from_secs(10);
+const FLOOD_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Time since its last request during which a neighbor is hot: it is told of new chunks soon.
-const HOT_FOR: Duration = Duration::from_secs(2);
+const HOT_DURATION: Duration = Duration::from_secs(2);
 
 /// State of one neighbor.
 #[derive(Debug)]
 pub(super) struct SwarmNeighbor {
     pub zone: ZoneName,
     /// Whether the neighbor is in another zone than this node.
-    pub foreign: bool,
+    pub is_remote_zone: bool,
     /// Number of zones to which the neighbor can pass a chunk on; 0 if it has not said so.
-    pub reach: u8,
+    pub reachable_zones: u8,
     /// Use of the limit for the link to that zone.
     pub throttle: Throttle,
     /// Smoothed response time of the neighbor.
-    expected: Duration,
+    response_time: Duration,
     /// The same after its last delivery, without the increases for requests that have been late since.
-    delivers_in: Duration,
+    request_timeout: Duration,
     strikes: u32,
     suspended_until: Option<Instant>,
     suspension: Backoff,
     /// Number of pending requests to the neighbor.
-    pub asked: u32,
+    pub pending_requests: u32,
     /// Parts of slots that the uploads to the neighbor take.
-    pub uploading: u32,
+    pub upload_parts: u32,
     /// Sequence number of the last upload to the neighbor.
-    pub served: u64,
+    pub last_upload: u64,
     credit: u64,
     unacked: BTreeMap<(ObjectId, u32), (Instant, u32)>,
     unacked_bytes: u64,
     /// Credit that the neighbor was last told.
-    pub told: u32,
+    pub granted_credit: u32,
     last_request: Option<Instant>,
     budget: u64,
     budget_at: Instant,
@@ -71,24 +71,24 @@ pub(super) struct SwarmNeighbor {
 }
 
 impl SwarmNeighbor {
-    pub fn new(now: Instant, zone: ZoneName, own: &ZoneName) -> Self {
+    pub fn new(now: Instant, zone: ZoneName, local_zone: &ZoneName) -> Self {
         Self {
-            foreign: zone != *own,
+            is_remote_zone: zone != *local_zone,
             zone,
-            reach: 0,
+            reachable_zones: 0,
             throttle: Throttle::default(),
-            expected: EXPECTED_FIRST,
-            delivers_in: EXPECTED_FIRST,
+            response_time: RESPONSE_TIME_INITIAL,
+            request_timeout: RESPONSE_TIME_INITIAL,
             strikes: 0,
             suspended_until: None,
-            suspension: SUSPENSION,
-            asked: 0,
-            uploading: 0,
-            served: 0,
-            credit: CREDIT_FIRST,
+            suspension: SUSPENSION_BACKOFF,
+            pending_requests: 0,
+            upload_parts: 0,
+            last_upload: 0,
+            credit: CREDIT_INITIAL,
             unacked: BTreeMap::new(),
             unacked_bytes: 0,
-            told: u32::try_from(CREDIT_FIRST).unwrap_or(u32::MAX),
+            granted_credit: u32::try_from(CREDIT_INITIAL).unwrap_or(u32::MAX),
             last_request: None,
             budget: BUDGET_MAX,
             budget_at: now,
@@ -96,37 +96,38 @@ impl SwarmNeighbor {
         }
     }
 
-    /// Sets the zone of the neighbor. `own` is the zone of this node.
-    pub fn stand_in(&mut self, zone: ZoneName, own: &ZoneName) {
-        self.foreign = zone != *own;
+    /// Sets the zone of the neighbor. `local_zone` is the zone of this node.
+    pub fn set_zone(&mut self, zone: ZoneName, local_zone: &ZoneName) {
+        self.is_remote_zone = zone != *local_zone;
         self.zone = zone;
     }
 
     /// Returns how long a request to the neighbor is expected to take.
-    pub fn expected(&self) -> Duration {
-        self.expected
+    pub fn response_time(&self) -> Duration {
+        self.response_time
     }
 
     /// Returns how long a request may take before another neighbor is asked as well. A neighbor gains no time by being late.
-    pub fn patience(&self) -> Duration {
-        self.delivers_in
+    pub fn request_timeout(&self) -> Duration {
+        self.request_timeout
     }
 
     /// Records that the neighbor sent a requested chunk after `took`.
-    pub fn delivered(&mut self, took: Duration) {
-        self.expected = blend(self.expected, took).clamp(EXPECTED_MIN, EXPECTED_MAX);
-        self.delivers_in = self.expected;
-        self.alive();
+    pub fn record_delivery(&mut self, took: Duration) {
+        self.response_time =
+            smooth(self.response_time, took).clamp(RESPONSE_TIME_MIN, RESPONSE_TIME_MAX);
+        self.request_timeout = self.response_time;
+        self.reset_strikes();
     }
 
     /// Resets the count of late requests, because the neighbor has sent something.
-    pub fn alive(&mut self) {
+    pub fn reset_strikes(&mut self) {
         self.strikes = 0;
     }
 
     /// Records that a request is late. Returns true if the neighbor is suspended because of it.
-    pub fn late(&mut self, now: Instant) -> bool {
-        self.expected = (self.expected * 5 / 4).min(EXPECTED_MAX);
+    pub fn record_late(&mut self, now: Instant) -> bool {
+        self.response_time = (self.response_time * 5 / 4).min(RESPONSE_TIME_MAX);
         self.strikes += 1;
         if self.strikes < STRIKES_MAX || self.suspended_until.is_some() {
             return false;
@@ -136,7 +137,7 @@ impl SwarmNeighbor {
     }
 
     /// Returns whether the neighbor is suspended.
-    pub fn suspended(&self) -> bool {
+    pub fn is_suspended(&self) -> bool {
         self.suspended_until.is_some()
     }
 
@@ -151,19 +152,19 @@ impl SwarmNeighbor {
     }
 
     /// Returns whether the neighbor accepts `bytes` more without a request. Any credit is enough for one chunk.
-    pub fn takes(&self, bytes: u32) -> bool {
+    pub fn has_credit_for(&self, bytes: u32) -> bool {
         let fits = self.unacked.is_empty() || self.unacked_bytes + u64::from(bytes) <= self.credit;
-        fits && self.takes_unasked()
+        fits && self.accepts_pushes()
     }
 
     /// Returns whether the neighbor accepts any chunks without a request.
-    pub fn takes_unasked(&self) -> bool {
+    pub fn accepts_pushes(&self) -> bool {
         self.credit > 0
     }
 
     /// Returns whether an upload to the neighbor may start, if they may take `limit` parts of slots.
     pub fn is_free(&self, now: Instant, limit: u32) -> bool {
-        self.uploading < limit && self.throttle.is_open(now)
+        self.upload_parts < limit && self.throttle.is_open(now)
     }
 
     pub fn set_credit(&mut self, bytes: u32) {
@@ -171,7 +172,7 @@ impl SwarmNeighbor {
     }
 
     /// Records that a chunk is being sent to the neighbor.
-    pub fn sending(&mut self, now: Instant, object: ObjectId, index: u32, len: u32) {
+    pub fn record_sent(&mut self, now: Instant, object: ObjectId, index: u32, len: u32) {
         let full = self.unacked.len() >= UNACKED_MAX;
         if !full && self.unacked.insert((object, index), (now, len)).is_none() {
             self.unacked_bytes += u64::from(len);
@@ -179,7 +180,7 @@ impl SwarmNeighbor {
     }
 
     /// Records that the neighbor has the chunk or cannot use it. Returns true if it was sent one.
-    pub fn acknowledged(&mut self, object: ObjectId, index: u32) -> bool {
+    pub fn acknowledge(&mut self, object: ObjectId, index: u32) -> bool {
         let sent = self.unacked.remove(&(object, index));
         self.unacked_bytes -= sent.map_or(0, |(_, len)| u64::from(len));
         sent.is_some()
@@ -190,7 +191,7 @@ impl SwarmNeighbor {
         while let Some((&(_, index), _)) =
             self.unacked.range((object, 0)..=(object, u32::MAX)).next()
         {
-            self.acknowledged(object, index);
+            self.acknowledge(object, index);
         }
     }
 
@@ -200,28 +201,28 @@ impl SwarmNeighbor {
         let expired = self.unacked.iter().filter(|(_, (sent, _))| old(sent));
         let expired: Vec<(ObjectId, u32)> = expired.map(|(&key, _)| key).collect();
         for &(object, index) in &expired {
-            self.acknowledged(object, index);
+            self.acknowledge(object, index);
         }
         expired
     }
 
     /// Returns whether receipts are outstanding.
-    pub fn owes_receipts(&self) -> bool {
+    pub fn has_unacked(&self) -> bool {
         !self.unacked.is_empty()
     }
 
     /// Records that the neighbor requested chunks.
-    pub fn requested(&mut self, now: Instant) {
+    pub fn record_request(&mut self, now: Instant) {
         self.last_request = Some(now);
     }
 
     /// Returns whether the neighbor has requested chunks in the last seconds.
     pub fn is_hot(&self, now: Instant) -> bool {
-        self.last_request.is_some_and(|at| now.since(at) < HOT_FOR)
+        self.last_request.is_some_and(|at| now.since(at) < HOT_DURATION)
     }
 
     /// Charges the cost of a message to the neighbor's budget (a token bucket). Returns false if it is too low.
-    pub fn afford(&mut self, now: Instant, cost: u64) -> bool {
+    pub fn try_charge(&mut self, now: Instant, cost: u64) -> bool {
         let earned = now.since(self.budget_at).as_micros() * u128::from(BUDGET_PER_SECOND);
         let earned = u64::try_from(earned / 1_000_000).unwrap_or(u64::MAX);
         if earned > 0 {
@@ -234,8 +235,8 @@ impl SwarmNeighbor {
     }
 
     /// Returns whether a flood is to be reported now. Limits the rate of these reports.
-    pub fn report_flood(&mut self, now: Instant) -> bool {
-        let lately = self.flood_reported.is_some_and(|at| now.since(at) < FLOOD_REPORT_EVERY);
+    pub fn should_report_flood(&mut self, now: Instant) -> bool {
+        let lately = self.flood_reported.is_some_and(|at| now.since(at) < FLOOD_REPORT_INTERVAL);
         self.flood_reported = if lately { self.flood_reported } else { Some(now) };
         !lately
     }
@@ -245,7 +246,7 @@ impl SwarmNeighbor {
 pub(super) type SwarmNeighbors = BTreeMap<NodeId, SwarmNeighbor>;
 
 /// Exponentially weighted mean with a weight of 1/8, like TCP's smoothed round-trip time (RFC 6298).
-pub(super) fn blend(old: Duration, new: Duration) -> Duration {
+pub(super) fn smooth(old: Duration, new: Duration) -> Duration {
     (old * 7 + new) / 8
 }
 
@@ -259,10 +260,10 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_always_late_is_left_alone_for_longer_each_time() {
+    fn neighbor_that_is_always_late_is_suspended_longer_each_time() {
         let (mut link, mut now, mut last) = (link(), Instant::ZERO, Duration::ZERO);
         for _ in 0..3 {
-            assert_eq!((0..STRIKES_MAX).filter(|_| link.late(now)).count(), 1);
+            assert_eq!((0..STRIKES_MAX).filter(|_| link.record_late(now)).count(), 1);
             let began = now;
             while !link.resume(now) {
                 now = now.after(Duration::from_millis(100));
@@ -273,32 +274,34 @@ mod tests {
     }
 
     #[test]
-    fn credit_holds_and_receipts_give_it_back() {
+    fn credit_limits_pushes_and_acks_restore_it() {
         let mut link = link();
         let object = super::super::tests::object();
         link.set_credit(100);
-        assert!(link.takes(500), "one chunk is always taken");
-        link.sending(Instant::ZERO, object, 0, 60);
-        assert!(link.takes(40) && !link.takes(41));
-        assert!(link.acknowledged(object, 0) && !link.acknowledged(object, 0));
+        assert!(link.has_credit_for(500), "one chunk is always taken");
+        link.record_sent(Instant::ZERO, object, 0, 60);
+        assert!(link.has_credit_for(40) && !link.has_credit_for(41));
+        assert!(link.acknowledge(object, 0) && !link.acknowledge(object, 0));
     }
 
     #[test]
-    fn a_lost_receipt_is_not_waited_for_for_ever() {
+    fn unacknowledged_chunk_expires() {
         let mut link = link();
         let object = super::super::tests::object();
-        link.sending(Instant::ZERO, object, 3, 60);
+        link.record_sent(Instant::ZERO, object, 3, 60);
         assert!(link.expire(Instant::ZERO).is_empty());
         assert_eq!(link.expire(Instant::ZERO.after(UNACKED_AGE_MAX)), vec![(object, 3)]);
-        assert!(!link.owes_receipts());
+        assert!(!link.has_unacked());
     }
 
     #[test]
-    fn a_flood_runs_dry_and_recovers() {
+    fn flood_exhausts_the_budget_until_it_refills() {
         let mut link = link();
-        assert!(link.afford(Instant::ZERO, BUDGET_MAX));
-        assert!(!link.afford(Instant::ZERO, 1));
-        assert!(link.report_flood(Instant::ZERO) && !link.report_flood(Instant::ZERO));
-        assert!(link.afford(Instant::from_micros(1_000_000), BUDGET_PER_SECOND));
+        assert!(link.try_charge(Instant::ZERO, BUDGET_MAX));
+        assert!(!link.try_charge(Instant::ZERO, 1));
+        assert!(
+            link.should_report_flood(Instant::ZERO) && !link.should_report_flood(Instant::ZERO)
+        );
+        assert!(link.try_charge(Instant::from_micros(1_000_000), BUDGET_PER_SECOND));
     }
 }

@@ -4,13 +4,13 @@ use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::event::{TransferProgress, Want};
-use super::neighbor::blend;
+use super::event::{TransferProgress, WantedObject};
+use super::neighbor::smooth;
 use super::origin_hold_off::OriginHoldOff;
 use super::pending_requests::ChunkRequests;
-use super::rarest::Rarest;
-use super::seeding::Seeding;
-use super::zones::Import;
+use super::rarest::RarestFirst;
+use super::seeding::FirstPass;
+use super::zones::ImportState;
 use super::{Bitmap, ObjectId, SwarmMessage};
 use crate::chunk::ChunkRef;
 use baton_base::backoff::Backoff;
@@ -19,38 +19,38 @@ use baton_base::rng::Rng;
 use baton_base::time::Instant;
 
 /// Expected delay of a promised chunk before any has arrived.
-const PUSH_DELAY_FIRST: Duration = Duration::from_millis(1_000);
+const PUSH_DELAY_INITIAL: Duration = Duration::from_millis(1_000);
 /// Age at which a promise counts as late: a multiple of the usual delay, and a minimum. With twice the delay and 250 ms, twenty
 /// receivers on shaped links got a sixth of the chunks twice.
-const PUSH_LATE: (u32, Duration) = (4, Duration::from_millis(1_500));
+const PUSH_TIMEOUT: (u32, Duration) = (4, Duration::from_millis(1_500));
 /// The same in the endgame, when the links have room for a second copy.
-const PUSH_LATE_IN_ENDGAME: (u32, Duration) = (1, Duration::from_millis(500));
+const ENDGAME_PUSH_TIMEOUT: (u32, Duration) = (1, Duration::from_millis(500));
 /// Age from which a promise always counts as late.
-const PUSH_LATE_MAX: Duration = Duration::from_secs(10);
+const PUSH_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of missing chunks in the endgame. If all of them are on their way, a node waits half as
 /// long before it asks another neighbor, because nothing else is left to do.
 const ENDGAME_CHUNKS: u32 = 32;
 /// Maximum number of consecutive chunks, sent without a request, that a neighbor may leave unconfirmed. After
 /// that, the neighbor gets chunks of the object only on request.
-pub(super) const REFUSALS_MAX: u32 = 3;
+pub(super) const FAILED_PUSHES_MAX: u32 = 3;
 /// Maximum number of senders whose bytes are counted individually.
 const SENDERS_MAX: usize = 1_024;
 
 /// Announcements for one neighbor that have not been sent yet.
 #[derive(Debug, Default)]
-pub(super) struct News {
+pub(super) struct PendingAnnouncements {
     pub have: Vec<u32>,
     pub owed: Vec<u32>,
     /// Whether one of the chunks came from the neighbor.
-    pub has_receipt: bool,
+    pub has_ack: bool,
     /// Time at which the announcements are due.
     pub due: Option<Instant>,
-    pub last: Option<Instant>,
+    pub last_sent: Option<Instant>,
 }
 
 /// State of one neighbor for one object.
 #[derive(Debug)]
-pub(super) struct View {
+pub(super) struct NeighborView {
     /// Chunks that the neighbor says it has.
     pub have: Bitmap,
     /// Whether the object was seeded on the neighbor.
@@ -64,11 +64,11 @@ pub(super) struct View {
     pub owed: VecDeque<u32>,
     /// Number of chunks sent without a request that the neighbor could not use or never confirmed, since it
     /// last confirmed one.
-    pub refusals: u32,
-    pub news: News,
+    pub failed_pushes: u32,
+    pub announcements: PendingAnnouncements,
 }
 
-impl View {
+impl NeighborView {
     pub fn new(len: u32) -> Self {
         Self {
             have: Bitmap::empty(len),
@@ -76,8 +76,8 @@ impl View {
             counted: false,
             requests: VecDeque::new(),
             owed: VecDeque::new(),
-            refusals: 0,
-            news: News::default(),
+            failed_pushes: 0,
+            announcements: PendingAnnouncements::default(),
         }
     }
 
@@ -89,23 +89,23 @@ impl View {
 
 /// Object that this node wants or serves.
 #[derive(Debug)]
-pub(super) struct Object {
+pub(super) struct ObjectState {
     pub chunks: Arc<[ChunkRef]>,
     pub have: Bitmap,
     pub origin: bool,
     pub priority: u8,
-    pub rarest: Rarest,
-    pub asks: ChunkRequests,
-    pub seeding: Option<Seeding>,
+    pub rarest: RarestFirst,
+    pub requests: ChunkRequests,
+    pub seeding: Option<FirstPass>,
     /// Whether neighbors may see which chunks are here. An origin hides them until it has sent each one once.
     pub revealed: bool,
-    pub views: BTreeMap<NodeId, View>,
+    pub views: BTreeMap<NodeId, NeighborView>,
     /// Whether chunks may wait to be sent. Avoids a scan of the many views, which are mostly idle.
     pub may_have_work: bool,
     pub origin_hold_off: OriginHoldOff,
-    pub import: Import,
+    pub import: ImportState,
     /// Chunks of which this node was the first receiver.
-    pub got_first: Bitmap,
+    pub received_first: Bitmap,
     pub progress: TransferProgress,
     push_delay: Duration,
     /// Time at which the neighbors are asked again what they have, if nothing arrives before.
@@ -113,9 +113,9 @@ pub(super) struct Object {
     pub refresh: Backoff,
 }
 
-impl Object {
-    pub fn new(now: Instant, want: Want, refresh: Backoff, rng: &mut Rng) -> Self {
-        let Want { chunks, have, origin, priority, .. } = want;
+impl ObjectState {
+    pub fn new(now: Instant, want: WantedObject, refresh: Backoff, rng: &mut Rng) -> Self {
+        let WantedObject { chunks, have, origin, priority, .. } = want;
         let origin = origin && have.is_full();
         let bytes = |index: u32| chunks.get(index as usize).map_or(0, |chunk| u64::from(chunk.len));
         let progress = TransferProgress {
@@ -126,18 +126,18 @@ impl Object {
             ..TransferProgress::default()
         };
         Self {
-            rarest: Rarest::new(&have, rng),
-            asks: ChunkRequests::default(),
-            seeding: origin.then(|| Seeding::new(have.len(), rng)),
+            rarest: RarestFirst::new(&have, rng),
+            requests: ChunkRequests::default(),
+            seeding: origin.then(|| FirstPass::new(have.len(), rng)),
             revealed: !origin || have.is_empty(),
             views: BTreeMap::new(),
             may_have_work: false,
             origin_hold_off: OriginHoldOff::default(),
-            import: Import::Needless,
-            got_first: Bitmap::empty(have.len()),
+            import: ImportState::Unneeded,
+            received_first: Bitmap::empty(have.len()),
             progress,
-            push_delay: PUSH_DELAY_FIRST,
-            refresh_at: now.after(refresh.pause()),
+            push_delay: PUSH_DELAY_INITIAL,
+            refresh_at: now.after(refresh.delay()),
             refresh,
             chunks,
             have,
@@ -147,19 +147,19 @@ impl Object {
     }
 
     /// Returns the length of a chunk in bytes, or `None` if there is no such chunk.
-    pub fn len_of(&self, index: u32) -> Option<u32> {
+    pub fn chunk_len(&self, index: u32) -> Option<u32> {
         self.chunks.get(index as usize).map(|chunk| chunk.len)
     }
 
     /// Returns whether chunks are missing here.
-    pub fn incomplete(&self) -> bool {
+    pub fn is_incomplete(&self) -> bool {
         !self.have.is_full()
     }
 
     /// Returns whether chunks wait to be sent.
     pub fn has_work(&mut self) -> bool {
         let pass = self.seeding.as_ref().is_some_and(|seeding| !seeding.all_sent());
-        self.may_have_work = self.may_have_work && self.views.values().any(View::has_work);
+        self.may_have_work = self.may_have_work && self.views.values().any(NeighborView::has_work);
         pass || self.may_have_work
     }
 
@@ -176,36 +176,36 @@ impl Object {
     }
 
     /// Returns the average length of a chunk, in bytes.
-    pub fn average(&self) -> u32 {
+    pub fn average_chunk_len(&self) -> u32 {
         let average = self.progress.bytes_total / u64::from(self.progress.total.max(1));
         u32::try_from(average).unwrap_or(u32::MAX)
     }
 
     /// Returns the ratio of a chunk's length to the average, at least 1. Timeouts are scaled by it.
-    pub fn scale(&self, len: u32) -> f64 {
-        (f64::from(len) / f64::from(self.average().max(1))).max(1.0)
+    pub fn timeout_scale(&self, len: u32) -> f64 {
+        (f64::from(len) / f64::from(self.average_chunk_len().max(1))).max(1.0)
     }
 
     /// Returns whether few chunks are missing and all of them are on their way.
-    pub fn endgame(&self) -> bool {
+    pub fn is_endgame(&self) -> bool {
         let missing = self.have.len() - self.have.count();
         missing <= ENDGAME_CHUNKS && self.rarest.nothing_ready()
     }
 
     /// Records that a promised chunk arrived after `took`.
-    pub fn pushed(&mut self, took: Duration) {
-        self.push_delay = blend(self.push_delay, took);
+    pub fn record_push_delay(&mut self, took: Duration) {
+        self.push_delay = smooth(self.push_delay, took);
     }
 
     /// Returns the age from which a promise is late.
-    pub fn push_patience(&self) -> Duration {
-        let (factor, least) = if self.endgame() { PUSH_LATE_IN_ENDGAME } else { PUSH_LATE };
-        (self.push_delay * factor).clamp(least, PUSH_LATE_MAX)
+    pub fn push_timeout(&self) -> Duration {
+        let (factor, least) = if self.is_endgame() { ENDGAME_PUSH_TIMEOUT } else { PUSH_TIMEOUT };
+        (self.push_delay * factor).clamp(least, PUSH_TIMEOUT_MAX)
     }
 
     /// Returns the time from which the oldest promise is late.
     pub fn promise_deadline(&self) -> Option<Instant> {
-        self.rarest.oldest_promise().map(|at| at.after(self.push_patience()))
+        self.rarest.oldest_promise().map(|at| at.after(self.push_timeout()))
     }
 
     /// Counts a chunk that arrived.
@@ -239,7 +239,7 @@ impl Object {
     }
 
     /// Records that a neighbor has a chunk. Returns true if that is new.
-    pub fn note_have(&mut self, now: Instant, node: NodeId, index: u32) -> bool {
+    pub fn record_have(&mut self, now: Instant, node: NodeId, index: u32) -> bool {
         let Some(view) = self.views.get_mut(&node) else { return false };
         if !view.have.insert(index) {
             return false;
@@ -248,13 +248,13 @@ impl Object {
             self.rarest.add_copy(index);
         }
         if let Some(seeding) = &mut self.seeding {
-            seeding.arrived(now, index, node);
+            seeding.record_arrival(now, index, node);
         }
         true
     }
 
     /// Records that a neighbor does not have a chunk after all.
-    pub fn note_lack(&mut self, node: NodeId, index: u32) {
+    pub fn record_missing(&mut self, node: NodeId, index: u32) {
         let Some(view) = self.views.get_mut(&node) else { return };
         if view.have.remove(index) && view.counted {
             self.rarest.remove_copy(index);
@@ -262,23 +262,23 @@ impl Object {
     }
 
     /// Records that an upload failed or was not confirmed. An origin sends the chunk to another neighbor then.
-    pub fn push_failed(&mut self, node: NodeId, index: u32) {
+    pub fn record_push_failure(&mut self, node: NodeId, index: u32) {
         if let Some(view) = self.views.get_mut(&node) {
-            view.refusals = view.refusals.saturating_add(1);
+            view.failed_pushes = view.failed_pushes.saturating_add(1);
         }
         if let Some(seeding) = &mut self.seeding {
-            seeding.failed(index, node);
+            seeding.record_failure(index, node);
         }
     }
 
     /// Removes a neighbor that is gone, and returns its state.
-    pub fn drop_view(&mut self, now: Instant, node: NodeId) -> Option<View> {
+    pub fn drop_view(&mut self, now: Instant, node: NodeId) -> Option<NeighborView> {
         self.set_counted(node, false);
-        self.origin_hold_off.forget(node);
+        self.origin_hold_off.remove(node);
         let view = self.views.remove(&node)?;
         let views = &self.views;
         if let Some(seeding) = &mut self.seeding {
-            seeding.gone(now, node, &view.have, |index| {
+            seeding.remove_neighbor(now, node, &view.have, |index| {
                 views.values().any(|view| view.counted && view.have.contains(index))
             });
         }

@@ -19,25 +19,25 @@ pub(super) struct OriginHoldOff {
 
 impl OriginHoldOff {
     /// Starts the hold-off of an origin that has shown its chunks for the first time.
-    pub fn begin(&mut self, now: Instant, origin: NodeId) {
+    pub fn start(&mut self, now: Instant, origin: NodeId) {
         self.until.insert(origin, now.after(HOLD_OFF_MAX));
     }
 
     /// Returns whether `node` is held off.
-    pub fn holds(&self, node: NodeId) -> bool {
+    pub fn contains(&self, node: NodeId) -> bool {
         self.until.contains_key(&node)
     }
 
-    pub fn forget(&mut self, node: NodeId) {
+    pub fn remove(&mut self, node: NodeId) {
         self.until.remove(&node);
     }
 
     /// Ends the hold-offs that are over, or all if every neighbor has answered. Returns the nodes concerned.
-    pub fn end(&mut self, now: Instant, all_spoke: bool) -> Vec<NodeId> {
-        let over = self.until.iter().filter(|(_, until)| all_spoke || **until <= now);
-        let over: Vec<NodeId> = over.map(|(&node, _)| node).collect();
-        over.iter().for_each(|node| self.forget(*node));
-        over
+    pub fn expire(&mut self, now: Instant, all_responded: bool) -> Vec<NodeId> {
+        let expired = self.until.iter().filter(|(_, until)| all_responded || **until <= now);
+        let expired: Vec<NodeId> = expired.map(|(&node, _)| node).collect();
+        expired.iter().for_each(|node| self.remove(*node));
+        expired
     }
 
     /// Returns the time at which the next hold-off is over.

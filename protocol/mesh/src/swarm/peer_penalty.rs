@@ -11,9 +11,9 @@ use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
 /// Durations of the penalties.
-const PENALTY: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(3_600));
+const PENALTY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(3_600));
 /// Time without corrupt chunks after which the record is cleared.
-const MEMORY: Duration = Duration::from_secs(3_600);
+const PENALTY_RETENTION: Duration = Duration::from_secs(3_600);
 /// Maximum number of penalties that are remembered.
 const PENALTIES_MAX: usize = 4_096;
 
@@ -21,41 +21,43 @@ const PENALTIES_MAX: usize = 4_096;
 struct Penalty {
     until: Instant,
     /// Whether the penalty is over, so that the node is asked again.
-    over: bool,
+    expired: bool,
     backoff: Backoff,
 }
 
 /// Penalties by object and node. They remain when the neighbor or the object is removed, as both may come back.
 #[derive(Debug, Default)]
-pub(super) struct PeerPenalty {
+pub(super) struct PeerPenalties {
     penalties: BTreeMap<(ObjectId, NodeId), Penalty>,
 }
 
-impl PeerPenalty {
+impl PeerPenalties {
     /// Starts a penalty after a corrupt chunk from `node`. Ignored during a penalty: that chunk was already on its way.
-    pub fn begin(&mut self, now: Instant, object: ObjectId, node: NodeId) {
-        self.penalties.retain(|_, penalty| !penalty.over || now.since(penalty.until) < MEMORY);
+    pub fn penalize(&mut self, now: Instant, object: ObjectId, node: NodeId) {
+        self.penalties
+            .retain(|_, penalty| !penalty.expired || now.since(penalty.until) < PENALTY_RETENTION);
         let key = (object, node);
         let known = self.penalties.contains_key(&key);
-        if self.holds(object, node) || (self.penalties.len() >= PENALTIES_MAX && !known) {
+        if self.is_penalized(object, node) || (self.penalties.len() >= PENALTIES_MAX && !known) {
             return;
         }
-        let mut backoff = self.penalties.get(&key).map_or(PENALTY, |penalty| penalty.backoff);
+        let mut backoff =
+            self.penalties.get(&key).map_or(PENALTY_BACKOFF, |penalty| penalty.backoff);
         let until = now.after(backoff.fail());
-        self.penalties.insert(key, Penalty { until, over: false, backoff });
+        self.penalties.insert(key, Penalty { until, expired: false, backoff });
     }
 
     /// Returns whether `node` is not asked for `object` now.
-    pub fn holds(&self, object: ObjectId, node: NodeId) -> bool {
-        self.penalties.get(&(object, node)).is_some_and(|penalty| !penalty.over)
+    pub fn is_penalized(&self, object: ObjectId, node: NodeId) -> bool {
+        self.penalties.get(&(object, node)).is_some_and(|penalty| !penalty.expired)
     }
 
     /// Ends the penalties that are over, and returns them.
-    pub fn end(&mut self, now: Instant) -> Vec<(ObjectId, NodeId)> {
-        let is_over = |penalty: &Penalty| !penalty.over && penalty.until <= now;
+    pub fn expire(&mut self, now: Instant) -> Vec<(ObjectId, NodeId)> {
+        let is_over = |penalty: &Penalty| !penalty.expired && penalty.until <= now;
         let ended = self.penalties.iter_mut().filter(|(_, penalty)| is_over(penalty));
         let ended = ended.map(|(&key, penalty)| {
-            penalty.over = true;
+            penalty.expired = true;
             key
         });
         ended.collect()
@@ -63,7 +65,11 @@ impl PeerPenalty {
 
     /// Returns the time at which the next penalty is over.
     pub fn next_end(&self) -> Option<Instant> {
-        self.penalties.values().filter(|penalty| !penalty.over).map(|penalty| penalty.until).min()
+        self.penalties
+            .values()
+            .filter(|penalty| !penalty.expired)
+            .map(|penalty| penalty.until)
+            .min()
     }
 }
 
@@ -79,28 +85,30 @@ mod tests {
     }
 
     #[test]
-    fn who_sends_rubbish_again_is_left_alone_for_longer() {
-        let mut peer_penalty = PeerPenalty::default();
+    fn repeated_corruption_gets_a_longer_penalty() {
+        let mut peer_penalty = PeerPenalties::default();
         let mut now = 0;
         for pause in [30, 60, 120, 240, 480, 960, 1_920, 3_600, 3_600] {
-            peer_penalty.begin(at(now), object(), NODE);
-            peer_penalty.begin(at(now + 1), object(), NODE); // was already on its way
-            assert!(peer_penalty.end(at(now + pause - 1)).is_empty());
-            assert!(peer_penalty.holds(object(), NODE));
+            peer_penalty.penalize(at(now), object(), NODE);
+            peer_penalty.penalize(at(now + 1), object(), NODE); // was already on its way
+            assert!(peer_penalty.expire(at(now + pause - 1)).is_empty());
+            assert!(peer_penalty.is_penalized(object(), NODE));
             assert_eq!(peer_penalty.next_end(), Some(at(now + pause)));
             now += pause;
-            assert_eq!(peer_penalty.end(at(now)), [(object(), NODE)]);
-            assert!(!peer_penalty.holds(object(), NODE) && peer_penalty.next_end().is_none());
+            assert_eq!(peer_penalty.expire(at(now)), [(object(), NODE)]);
+            assert!(
+                !peer_penalty.is_penalized(object(), NODE) && peer_penalty.next_end().is_none()
+            );
         }
     }
 
     #[test]
-    fn who_sends_nothing_corrupt_for_an_hour_is_forgiven() {
-        let mut peer_penalty = PeerPenalty::default();
+    fn penalty_resets_after_an_hour_without_corruption() {
+        let mut peer_penalty = PeerPenalties::default();
         let mut pause_at = |now| {
-            peer_penalty.begin(at(now), object(), NODE);
+            peer_penalty.penalize(at(now), object(), NODE);
             let end = peer_penalty.next_end();
-            end.iter().for_each(|end| drop(peer_penalty.end(*end)));
+            end.iter().for_each(|end| drop(peer_penalty.expire(*end)));
             end
         };
         assert_eq!(pause_at(0), Some(at(30)));

@@ -15,15 +15,15 @@ use super::Bitmap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ChunkState {
     /// The chunk is here.
-    Here,
+    Local,
     /// No neighbor that counts has the chunk.
-    Nowhere,
+    Unavailable,
     /// A neighbor promised to send the chunk without a request.
     Promised,
     /// The chunk can be requested.
     Ready,
     /// The chunk was requested.
-    Asked,
+    Requested,
 }
 
 /// Sort key of a missing chunk: copies among the neighbors, a random tie-break, the chunk index.
@@ -35,7 +35,7 @@ struct Chunk {
     copies: u16,
     tie: u32,
     /// Whether a promise for the chunk was not kept in time. No second promise is waited for.
-    let_down: bool,
+    promise_broken: bool,
 }
 
 /// Promise to send a chunk without a request.
@@ -49,7 +49,7 @@ pub(super) struct ChunkPromise {
 
 /// The missing chunks of one object.
 #[derive(Debug)]
-pub(super) struct Rarest {
+pub(super) struct RarestFirst {
     chunks: Vec<Chunk>,
     ready: BTreeSet<Rank>,
     promises: BTreeMap<u32, ChunkPromise>,
@@ -59,13 +59,13 @@ pub(super) struct Rarest {
     late: BTreeMap<u32, NodeId>,
 }
 
-impl Rarest {
+impl RarestFirst {
     pub fn new(have: &Bitmap, rng: &mut Rng) -> Self {
         let chunk = |index| Chunk {
-            state: if have.contains(index) { ChunkState::Here } else { ChunkState::Nowhere },
+            state: if have.contains(index) { ChunkState::Local } else { ChunkState::Unavailable },
             copies: 0,
             tie: u32::try_from(rng.below(1 << 32)).unwrap_or(0),
-            let_down: false,
+            promise_broken: false,
         };
         let chunks = (0..have.len()).map(chunk).collect();
         let (ready, promises) = (BTreeSet::new(), BTreeMap::new());
@@ -87,18 +87,18 @@ impl Rarest {
         let before = (chunk.copies, chunk.tie, index);
         chunk.copies = chunk.copies.saturating_add_signed(by);
         match chunk.state {
-            ChunkState::Nowhere | ChunkState::Ready => {
+            ChunkState::Unavailable | ChunkState::Ready => {
                 self.ready.remove(&before);
-                self.settle(index);
+                self.update_availability(index);
             }
-            ChunkState::Here | ChunkState::Promised | ChunkState::Asked => {}
+            ChunkState::Local | ChunkState::Promised | ChunkState::Requested => {}
         }
     }
 
     /// Sets the state of a chunk that is neither promised nor requested, according to its copies.
-    fn settle(&mut self, index: u32) {
+    fn update_availability(&mut self, index: u32) {
         let Some(chunk) = self.chunks.get_mut(index as usize) else { return };
-        chunk.state = if chunk.copies == 0 { ChunkState::Nowhere } else { ChunkState::Ready };
+        chunk.state = if chunk.copies == 0 { ChunkState::Unavailable } else { ChunkState::Ready };
         if chunk.state == ChunkState::Ready {
             self.ready.insert((chunk.copies, chunk.tie, index));
         }
@@ -117,7 +117,9 @@ impl Rarest {
     /// Waits for a promised chunk instead of requesting it, unless an earlier promise for it was broken.
     pub fn promise(&mut self, index: u32, by: NodeId, at: Instant) {
         let Some(chunk) = self.chunks.get(index as usize) else { return };
-        if chunk.let_down || !matches!(chunk.state, ChunkState::Nowhere | ChunkState::Ready) {
+        if chunk.promise_broken
+            || !matches!(chunk.state, ChunkState::Unavailable | ChunkState::Ready)
+        {
             return;
         }
         self.leave_ready(index, ChunkState::Promised);
@@ -125,9 +127,9 @@ impl Rarest {
         self.oldest.push_back((at, index));
     }
 
-    /// Drops the promises made before `since`, so that their chunks can be requested.
-    pub fn lapse(&mut self, since: Instant) {
-        while let Some(&(at, index)) = self.oldest.front().filter(|(at, _)| *at < since) {
+    /// Drops the promises made before `cutoff`, so that their chunks can be requested.
+    pub fn expire_promises(&mut self, cutoff: Instant) {
+        while let Some(&(at, index)) = self.oldest.front().filter(|(at, _)| *at < cutoff) {
             self.oldest.pop_front();
             if let Some(promise) = self.promises.get(&index).filter(|promise| promise.at == at) {
                 self.late.insert(index, promise.by);
@@ -150,34 +152,34 @@ impl Rarest {
     }
 
     /// Returns whether a promise of `node` is waited for.
-    pub fn has_promise_of(&self, node: NodeId) -> bool {
+    pub fn has_promise_from(&self, node: NodeId) -> bool {
         self.promises.values().any(|promise| promise.by == node)
     }
 
-    fn drop_promise(&mut self, index: u32, let_down: bool) {
+    fn drop_promise(&mut self, index: u32, promise_broken: bool) {
         self.promises.remove(&index);
         if let Some(chunk) = self.chunks.get_mut(index as usize) {
-            chunk.let_down |= let_down;
+            chunk.promise_broken |= promise_broken;
         }
-        self.settle(index);
+        self.update_availability(index);
     }
 
     /// Records that the chunk was requested. Returns the node whose late promise that replaces, if any.
-    pub fn asked(&mut self, index: u32) -> Option<NodeId> {
-        self.leave_ready(index, ChunkState::Asked);
+    pub fn mark_requested(&mut self, index: u32) -> Option<NodeId> {
+        self.leave_ready(index, ChunkState::Requested);
         self.late.remove(&index)
     }
 
     /// Records that no request for the chunk is left and that it has not arrived.
-    pub fn give_back(&mut self, index: u32) {
-        if self.state(index) == Some(ChunkState::Asked) {
-            self.settle(index);
+    pub fn requeue(&mut self, index: u32) {
+        if self.state(index) == Some(ChunkState::Requested) {
+            self.update_availability(index);
         }
     }
 
     /// Records that the chunk is here. Returns the promise that was waited for, if any.
-    pub fn got(&mut self, index: u32) -> Option<ChunkPromise> {
-        self.leave_ready(index, ChunkState::Here);
+    pub fn mark_received(&mut self, index: u32) -> Option<ChunkPromise> {
+        self.leave_ready(index, ChunkState::Local);
         self.late.remove(&index);
         self.promises.remove(&index)
     }
@@ -210,28 +212,28 @@ mod tests {
 
     const BY: NodeId = NodeId([1; 32]);
 
-    fn rarest(len: u32) -> Rarest {
-        Rarest::new(&Bitmap::empty(len), &mut Rng::new(1))
+    fn rarest(len: u32) -> RarestFirst {
+        RarestFirst::new(&Bitmap::empty(len), &mut Rng::new(1))
     }
 
-    fn first(rarest: &Rarest) -> Option<u32> {
+    fn first(rarest: &RarestFirst) -> Option<u32> {
         rarest.candidates(2, &mut Rng::new(1)).first().copied()
     }
 
     #[test]
-    fn the_rarest_goes_first_and_what_nobody_has_never() {
+    fn rarest_chunk_goes_first_and_unavailable_chunks_are_skipped() {
         let mut chunks = rarest(4);
         for index in [0, 0, 1, 2, 2, 2] {
             chunks.add_copy(index);
         }
         assert_eq!(first(&chunks), Some(1));
-        chunks.asked(1);
+        chunks.mark_requested(1);
         assert_eq!(first(&chunks), Some(0));
         chunks.remove_copy(1);
-        chunks.give_back(1);
+        chunks.requeue(1);
         assert_eq!(first(&chunks), Some(0), "1 has no copy any more");
-        chunks.got(0);
-        chunks.got(2);
+        chunks.mark_received(0);
+        chunks.mark_received(2);
         assert!(chunks.nothing_ready());
     }
 
@@ -241,16 +243,16 @@ mod tests {
         chunks.promise(0, BY, Instant::from_micros(5));
         chunks.add_copy(0);
         assert!(chunks.nothing_ready());
-        chunks.lapse(Instant::from_micros(5));
+        chunks.expire_promises(Instant::from_micros(5));
         assert!(chunks.nothing_ready());
-        chunks.lapse(Instant::from_micros(6));
+        chunks.expire_promises(Instant::from_micros(6));
         assert_eq!(first(&chunks), Some(0));
         chunks.promise(0, BY, Instant::from_micros(7));
         assert_eq!(first(&chunks), Some(0), "one that promised in vain is not believed again");
     }
 
     #[test]
-    fn a_promise_ends_with_the_one_who_made_it() {
+    fn promises_of_a_lost_peer_are_dropped() {
         let mut chunks = rarest(1);
         chunks.promise(0, BY, Instant::ZERO);
         chunks.drop_promises_of(BY);

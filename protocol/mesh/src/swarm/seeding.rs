@@ -8,7 +8,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Bitmap;
-use super::neighbor::blend;
+use super::neighbor::smooth;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::rng::Rng;
@@ -20,49 +20,49 @@ const SLOW_FACTOR: u32 = 3;
 const SLOW_MIN: Duration = Duration::from_millis(500);
 /// A chunk is turned around once at most one in this many of the nodes that lacked it still lacks it. The
 /// first receiver is not to blame for the slowest nodes.
-const TURNED_FRACTION: u32 = 4;
+const STRAGGLER_FRACTION: u32 = 4;
 /// A receiver lags if the median one is ahead of it by one in so many of the chunks sent so far, and by at least so many chunks.
-const LAG: (u32, u32) = (4, 32);
+const LAG_THRESHOLD: (u32, u32) = (4, 32);
 
 /// Chunk that its first receiver has to pass on.
 #[derive(Debug)]
-struct Entrusted {
+struct ChunkAssignment {
     to: NodeId,
     at: Instant,
     /// Number of neighbors that lacked the chunk when it was sent, without the first receiver.
-    of: u32,
+    missing_initially: u32,
     /// Number of these neighbors that have not announced the chunk yet.
-    lacking: u32,
+    missing: u32,
     /// Whether `to` has confirmed the chunk.
     received: bool,
     /// Whether `to` was late already, so that no better receiver lacked the chunk.
     is_last_resort: bool,
 }
 
-impl Entrusted {
-    fn turned(&self) -> bool {
-        self.received && self.lacking <= self.of / TURNED_FRACTION
+impl ChunkAssignment {
+    fn is_forwarded(&self) -> bool {
+        self.received && self.missing <= self.missing_initially / STRAGGLER_FRACTION
     }
 }
 
 /// State of one first receiver.
 #[derive(Debug, Default)]
-struct Receiver {
+struct ReceiverStats {
     /// Number of copies that the receiver still has to pass on, over all its chunks.
     debt: u64,
     /// Smoothed time until most nodes have a chunk of this receiver.
     turnaround: Option<Duration>,
     /// Smoothed time until the receiver confirms a chunk.
-    receipt: Option<Duration>,
+    ack_delay: Option<Duration>,
     /// Whether a chunk was taken back from the receiver, which has confirmed none since.
     is_late: bool,
     /// Chunks of this receiver that are not turned around yet, oldest first.
     open: BTreeSet<(Instant, u32)>,
 }
 
-impl Receiver {
+impl ReceiverStats {
     /// Returns the turnaround time, taking into account how long the oldest open chunk has taken so far.
-    fn pace(&self, now: Instant) -> Option<Duration> {
+    fn current_turnaround(&self, now: Instant) -> Option<Duration> {
         let open = self.open.first().map(|(at, _)| now.since(*at));
         self.turnaround.map_or(open, |past| Some(open.map_or(past, |open| past.max(open))))
     }
@@ -70,25 +70,25 @@ impl Receiver {
 
 /// First pass of an origin: the unsent chunks, and what became of the others.
 #[derive(Debug)]
-pub(super) struct Seeding {
+pub(super) struct FirstPass {
     unsent: BTreeSet<u32>,
     /// Position at which to go on. Random at first, so that two origins of one object begin with different chunks.
-    start: u32,
+    cursor: u32,
     /// Number of chunks that were entrusted so far.
     sent: u32,
-    entrusted: BTreeMap<u32, Entrusted>,
+    assignments: BTreeMap<u32, ChunkAssignment>,
     /// Chunks that were sent and that their first receiver has not confirmed, oldest first.
     unconfirmed: BTreeSet<(Instant, u32)>,
-    receivers: BTreeMap<NodeId, Receiver>,
+    receivers: BTreeMap<NodeId, ReceiverStats>,
 }
 
-impl Seeding {
+impl FirstPass {
     pub fn new(chunks: u32, rng: &mut Rng) -> Self {
         Self {
             unsent: (0..chunks).collect_set(),
-            start: u32::try_from(rng.below(u64::from(chunks))).unwrap_or(0),
+            cursor: u32::try_from(rng.below(u64::from(chunks))).unwrap_or(0),
             sent: 0,
-            entrusted: BTreeMap::new(),
+            assignments: BTreeMap::new(),
             unconfirmed: BTreeSet::new(),
             receivers: BTreeMap::new(),
         }
@@ -105,7 +105,7 @@ impl Seeding {
     }
 
     fn in_order(&self) -> impl Iterator<Item = u32> + '_ {
-        self.unsent.range(self.start..).chain(self.unsent.range(..self.start)).copied()
+        self.unsent.range(self.cursor..).chain(self.unsent.range(..self.cursor)).copied()
     }
 
     /// Returns the next unsent chunk that satisfies `fits`.
@@ -123,19 +123,25 @@ impl Seeding {
         });
     }
 
-    /// Records that the chunk goes to `to`, which owes it to `lacking` others.
-    pub fn entrust(&mut self, now: Instant, index: u32, to: NodeId, lacking: u32) {
+    /// Records that the chunk goes to `to`, which owes it to `missing` others.
+    pub fn assign(&mut self, now: Instant, index: u32, to: NodeId, missing: u32) {
         self.unsent.remove(&index);
-        self.start = index + 1;
-        self.settle(index);
+        self.cursor = index + 1;
+        self.unassign(index);
         self.sent = self.sent.saturating_add(1);
         let is_last_resort = self.receivers.get(&to).is_some_and(|it| it.is_late);
-        let entrusted =
-            Entrusted { to, at: now, of: lacking, lacking, received: false, is_last_resort };
-        self.entrusted.insert(index, entrusted);
+        let assignment = ChunkAssignment {
+            to,
+            at: now,
+            missing_initially: missing,
+            missing,
+            received: false,
+            is_last_resort,
+        };
+        self.assignments.insert(index, assignment);
         self.unconfirmed.insert((now, index));
         let receiver = self.receivers.entry(to).or_default();
-        receiver.debt += u64::from(lacking);
+        receiver.debt += u64::from(missing);
         receiver.open.insert((now, index));
     }
 
@@ -145,60 +151,64 @@ impl Seeding {
     }
 
     /// Returns the turnaround time above which a receiver is slow.
-    pub fn slow_from(&self, now: Instant) -> Duration {
-        let paces = self.receivers.values().filter_map(|receiver| receiver.pace(now));
+    pub fn slow_threshold(&self, now: Instant) -> Duration {
+        let paces = self.receivers.values().filter_map(|receiver| receiver.current_turnaround(now));
         (median(paces).unwrap_or_default() * SLOW_FACTOR).max(SLOW_MIN)
     }
 
-    /// Returns whether a receiver is late with a receipt, or takes longer than `slow_from` to turn a chunk around.
-    pub fn is_slow(&self, now: Instant, node: NodeId, slow_from: Duration) -> bool {
-        let is_slow =
-            |it: &Receiver| it.is_late || it.pace(now).is_some_and(|pace| pace > slow_from);
+    /// Returns whether a receiver is late with a receipt, or takes longer than `slow_threshold` to turn a chunk around.
+    pub fn is_slow(&self, now: Instant, node: NodeId, slow_threshold: Duration) -> bool {
+        let is_slow = |receiver: &ReceiverStats| {
+            receiver.is_late
+                || receiver.current_turnaround(now).is_some_and(|pace| pace > slow_threshold)
+        };
         self.receivers.get(&node).is_some_and(is_slow)
     }
 
     /// Returns the number of chunks below which a receiver lags, given those of all receivers. Its turnaround does not show that,
     /// because others pass its chunks on. But its link is full, and a chunk would wait there while all others need it.
-    pub fn lags_below(&self, counts: impl Iterator<Item = u32>) -> u32 {
-        median(counts).unwrap_or_default().saturating_sub((self.sent / LAG.0).max(LAG.1))
+    pub fn lag_threshold(&self, counts: impl Iterator<Item = u32>) -> u32 {
+        median(counts)
+            .unwrap_or_default()
+            .saturating_sub((self.sent / LAG_THRESHOLD.0).max(LAG_THRESHOLD.1))
     }
 
     /// Records that the neighbor `at` has the chunk.
-    pub fn arrived(&mut self, now: Instant, index: u32, at: NodeId) {
-        let Some(entrusted) = self.entrusted.get_mut(&index) else { return };
-        let receiver = self.receivers.entry(entrusted.to).or_default();
-        if entrusted.to == at {
-            self.unconfirmed.remove(&(entrusted.at, index));
-            let took = now.since(entrusted.at);
-            receiver.receipt = Some(receiver.receipt.map_or(took, |old| blend(old, took)));
-            (entrusted.received, receiver.is_late) = (true, false);
-        } else if entrusted.lacking > 0 {
-            entrusted.lacking -= 1;
+    pub fn record_arrival(&mut self, now: Instant, index: u32, at: NodeId) {
+        let Some(assignment) = self.assignments.get_mut(&index) else { return };
+        let receiver = self.receivers.entry(assignment.to).or_default();
+        if assignment.to == at {
+            self.unconfirmed.remove(&(assignment.at, index));
+            let took = now.since(assignment.at);
+            receiver.ack_delay = Some(receiver.ack_delay.map_or(took, |old| smooth(old, took)));
+            (assignment.received, receiver.is_late) = (true, false);
+        } else if assignment.missing > 0 {
+            assignment.missing -= 1;
             receiver.debt -= 1;
         }
-        if entrusted.turned() && receiver.open.remove(&(entrusted.at, index)) {
-            let took = now.since(entrusted.at);
-            receiver.turnaround = Some(receiver.turnaround.map_or(took, |old| blend(old, took)));
+        if assignment.is_forwarded() && receiver.open.remove(&(assignment.at, index)) {
+            let took = now.since(assignment.at);
+            receiver.turnaround = Some(receiver.turnaround.map_or(took, |old| smooth(old, took)));
         }
-        if entrusted.lacking == 0 && entrusted.received {
-            self.entrusted.remove(&index);
+        if assignment.missing == 0 && assignment.received {
+            self.assignments.remove(&index);
         }
     }
 
     /// Forgets the first receiver of a chunk.
-    fn settle(&mut self, index: u32) {
-        let Some(old) = self.entrusted.remove(&index) else { return };
+    fn unassign(&mut self, index: u32) {
+        let Some(old) = self.assignments.remove(&index) else { return };
         self.unconfirmed.remove(&(old.at, index));
         if let Some(receiver) = self.receivers.get_mut(&old.to) {
-            receiver.debt -= u64::from(old.lacking);
+            receiver.debt -= u64::from(old.missing);
             receiver.open.remove(&(old.at, index));
         }
     }
 
     /// Records that the chunk did not reach its first receiver and must be sent again.
-    pub fn failed(&mut self, index: u32, to: NodeId) {
-        if self.entrusted.get(&index).is_some_and(|it| it.to == to && !it.received) {
-            self.settle(index);
+    pub fn record_failure(&mut self, index: u32, to: NodeId) {
+        if self.assignments.get(&index).is_some_and(|it| it.to == to && !it.received) {
+            self.unassign(index);
             self.unsent.insert(index);
         }
     }
@@ -207,30 +217,30 @@ impl Seeding {
     /// another one. Returns the chunk and that receiver.
     pub fn take_back(&mut self, now: Instant) -> Option<(u32, NodeId)> {
         let index = self.overdue_at(now).filter(|(at, _)| *at <= now)?.1;
-        let to = self.entrusted.get(&index)?.to;
-        let turnaround = now.since(self.entrusted.get(&index)?.at);
-        self.failed(index, to);
+        let to = self.assignments.get(&index)?.to;
+        let turnaround = now.since(self.assignments.get(&index)?.at);
+        self.record_failure(index, to);
         let receiver = self.receivers.entry(to).or_default();
         receiver.turnaround = receiver.turnaround.max(Some(turnaround));
         // If the origin's own link is the cause, the next receivers get more time.
-        (receiver.receipt, receiver.is_late) = (receiver.receipt.max(Some(turnaround)), true);
+        (receiver.ack_delay, receiver.is_late) = (receiver.ack_delay.max(Some(turnaround)), true);
         Some((index, to))
     }
 
     /// Returns the oldest unconfirmed chunk and the time at which to take it back, once all chunks are sent.
     pub fn overdue_at(&self, now: Instant) -> Option<(Instant, u32)> {
         let &(at, index) = self.unconfirmed.first().filter(|_| self.all_sent())?;
-        let entrusted = self.entrusted.get(&index)?;
+        let assignment = self.assignments.get(&index)?;
         // A turnaround takes several times as long as a receipt, and among few receivers it grows with this very wait.
-        let others = self.receivers.iter().filter(|(node, _)| **node != entrusted.to);
-        let usual =
-            median(others.filter_map(|(_, it)| it.receipt)).filter(|_| !entrusted.is_last_resort);
-        let patience = usual.map_or(Duration::MAX, |it| (it * SLOW_FACTOR).max(SLOW_MIN));
-        Some((at.after(patience.min(self.slow_from(now))), index))
+        let others = self.receivers.iter().filter(|(node, _)| **node != assignment.to);
+        let usual = median(others.filter_map(|(_, it)| it.ack_delay))
+            .filter(|_| !assignment.is_last_resort);
+        let timeout = usual.map_or(Duration::MAX, |it| (it * SLOW_FACTOR).max(SLOW_MIN));
+        Some((at.after(timeout.min(self.slow_threshold(now))), index))
     }
 
     /// Removes a neighbor that is gone and had `have`. Its chunks are sent again unless `elsewhere` is true for them.
-    pub fn gone(
+    pub fn remove_neighbor(
         &mut self,
         now: Instant,
         node: NodeId,
@@ -238,12 +248,12 @@ impl Seeding {
         elsewhere: impl Fn(u32) -> bool,
     ) {
         let open: Vec<(u32, NodeId)> =
-            self.entrusted.iter().map(|(&index, it)| (index, it.to)).collect();
+            self.assignments.iter().map(|(&index, it)| (index, it.to)).collect();
         for (index, to) in open {
             if to != node && !have.contains(index) {
-                self.arrived(now, index, node);
+                self.record_arrival(now, index, node);
             } else if to == node {
-                self.settle(index);
+                self.unassign(index);
                 if !elsewhere(index) {
                     self.unsent.insert(index);
                 }
@@ -274,39 +284,39 @@ mod tests {
 
     #[test]
     fn debts_shrink_as_the_others_get_the_chunk() {
-        let mut seeding = Seeding::new(2, &mut Rng::new(1));
-        seeding.entrust(ms(0), 0, A, 2);
+        let mut seeding = FirstPass::new(2, &mut Rng::new(1));
+        seeding.assign(ms(0), 0, A, 2);
         assert_eq!(seeding.debt(A), 2);
-        seeding.arrived(ms(1), 0, A);
+        seeding.record_arrival(ms(1), 0, A);
         assert_eq!(seeding.debt(A), 2, "its own copy pays nothing back");
-        seeding.arrived(ms(1), 0, B);
+        seeding.record_arrival(ms(1), 0, B);
         assert_eq!(seeding.debt(A), 1);
         assert_eq!(seeding.in_order().collect::<Vec<_>>(), vec![1]);
     }
 
     #[test]
-    fn what_a_lost_receiver_alone_had_goes_out_again() {
-        let mut seeding = Seeding::new(3, &mut Rng::new(1));
-        seeding.entrust(ms(0), 0, A, 1);
-        seeding.entrust(ms(0), 1, A, 1);
-        seeding.entrust(ms(0), 2, B, 1);
+    fn chunks_that_only_a_lost_receiver_had_are_resent() {
+        let mut seeding = FirstPass::new(3, &mut Rng::new(1));
+        seeding.assign(ms(0), 0, A, 1);
+        seeding.assign(ms(0), 1, A, 1);
+        seeding.assign(ms(0), 2, B, 1);
         assert!(seeding.all_sent() && !seeding.is_done());
-        seeding.gone(ms(1), A, &Bitmap::empty(3), |index| index == 0);
+        seeding.remove_neighbor(ms(1), A, &Bitmap::empty(3), |index| index == 0);
         assert_eq!(seeding.in_order().collect::<Vec<_>>(), vec![1]);
         assert_eq!((seeding.debt(A), seeding.debt(B)), (0, 0));
     }
 
     #[test]
-    fn one_that_takes_much_longer_than_the_others_is_seen_and_its_last_chunk_taken_back() {
-        let mut seeding = Seeding::new(3, &mut Rng::new(1));
+    fn slow_receiver_is_detected_and_its_last_chunk_is_taken_back() {
+        let mut seeding = FirstPass::new(3, &mut Rng::new(1));
         for (index, to) in [(0, A), (1, B), (2, C)] {
-            seeding.entrust(ms(0), index, to, 1);
+            seeding.assign(ms(0), index, to, 1);
         }
         for (index, to, other) in [(0, A, B), (1, B, A)] {
-            seeding.arrived(ms(200), index, to);
-            seeding.arrived(ms(200), index, other);
+            seeding.record_arrival(ms(200), index, to);
+            seeding.record_arrival(ms(200), index, other);
         }
-        let slow = |seeding: &Seeding, at| seeding.is_slow(at, C, seeding.slow_from(at));
+        let slow = |seeding: &FirstPass, at| seeding.is_slow(at, C, seeding.slow_threshold(at));
         assert!(!slow(&seeding, ms(590)) && slow(&seeding, ms(601)));
         assert_eq!(seeding.take_back(ms(590)), None);
         assert_eq!(seeding.take_back(ms(601)), Some((2, C)));

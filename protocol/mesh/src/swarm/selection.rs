@@ -3,8 +3,8 @@
 use super::inbox::REQUESTS_MAX;
 use super::machine::Swarm;
 use super::neighbor::SwarmNeighbors;
-use super::object::Object;
-use super::pending_requests::Ask;
+use super::object::ObjectState;
+use super::pending_requests::ChunkRequest;
 use super::{ObjectId, SwarmMessage};
 use baton_base::id::NodeId;
 use baton_base::rng::Rng;
@@ -12,21 +12,21 @@ use baton_base::time::Instant;
 use std::collections::BTreeMap;
 
 /// Maximum number of chunks considered at once, so that an event costs the same however many are missing.
-const CANDIDATES: usize = 64;
+const CANDIDATES_MAX: usize = 64;
 /// Maximum number of neighbors that are asked for one chunk at the same time.
-const COPIES_MAX: usize = 3;
+const REQUESTS_PER_CHUNK_MAX: usize = 3;
 /// Minimum number of requests that any neighbor may have pending, so that it never waits for the next one.
 const PIPELINE_MIN: u64 = 2;
 /// Cost factor of a chunk from another zone. Outweighs a full pipeline of requests to a neighbor in the own zone.
-const FOREIGN_COST: u64 = 1_000;
+const REMOTE_ZONE_COST: u64 = 1_000;
 /// Cost factor of a chunk from the origin, whose uplink all nodes share.
 const ORIGIN_COST: u64 = 4;
 
 impl Swarm {
     /// Requests as many chunks as may be on their way at once.
     pub(super) fn pull(&mut self, now: Instant) {
-        for place in 0..self.order.len() {
-            let Some(&id) = self.order.get(place) else { return };
+        for position in 0..self.order.len() {
+            let Some(&id) = self.order.get(position) else { return };
             if !self.urgent.contains(&id.release) && self.is_fetching_urgently() {
                 return;
             }
@@ -36,22 +36,24 @@ impl Swarm {
 
     fn pull_object(&mut self, now: Instant, id: ObjectId) {
         let Some(object) = self.objects.get(&id) else { return };
-        if object.rarest.nothing_ready() || !self.flow_control.may_ask(object.average()) {
+        if object.rarest.nothing_ready()
+            || !self.flow_control.may_request(object.average_chunk_len())
+        {
             return;
         }
-        let candidates = object.rarest.candidates(CANDIDATES, &mut self.rng);
+        let candidates = object.rarest.candidates(CANDIDATES_MAX, &mut self.rng);
         let mut requests = BTreeMap::<NodeId, Vec<u32>>::new();
         for index in candidates {
             let Some(object) = self.objects.get(&id) else { break };
-            if !object.asks.of_chunk(index).is_empty() {
+            if !object.requests.for_chunk(index).is_empty() {
                 continue;
             }
-            let fits = self.flow_control.may_ask(object.len_of(index).unwrap_or(0));
-            if !fits || !self.download.is_open(now) {
+            let fits = self.flow_control.may_request(object.chunk_len(index).unwrap_or(0));
+            if !fits || !self.download_throttle.is_open(now) {
                 break;
             }
-            if let Some(to) = self.choose(id, index) {
-                self.ask(now, id, index, to);
+            if let Some(to) = self.choose_source(id, index) {
+                self.record_request(now, id, index, to);
                 requests.entry(to).or_default().push(index);
             }
         }
@@ -61,92 +63,94 @@ impl Swarm {
     }
 
     /// Returns the neighbor that has the chunk and is expected to deliver it first.
-    fn choose(&mut self, id: ObjectId, index: u32) -> Option<NodeId> {
+    fn choose_source(&mut self, id: ObjectId, index: u32) -> Option<NodeId> {
         let object = self.objects.get(&id)?;
-        let average = u64::from(object.average());
+        let average = u64::from(object.average_chunk_len());
         let links = u64::try_from(self.links.len().max(1)).unwrap_or(1);
         let share = self.flow_control.budget() / average.max(1) / links;
         let limit = share.clamp(PIPELINE_MIN, REQUESTS_MAX as u64 / 2);
-        cheapest(object, &self.links, index, limit, &mut self.rng)
+        cheapest_source(object, &self.links, index, limit, &mut self.rng)
     }
 
     /// Records a request. The caller sends it.
-    fn ask(&mut self, now: Instant, id: ObjectId, index: u32, to: NodeId) {
+    fn record_request(&mut self, now: Instant, id: ObjectId, index: u32, to: NodeId) {
         let Some(object) = self.objects.get_mut(&id) else { return };
         let Some(link) = self.links.get_mut(&to) else { return };
-        let len = object.len_of(index).unwrap_or(0);
-        let late = object.rarest.asked(index);
-        let factor = if object.endgame() { 1 } else { 2 };
-        let patience = (link.patience() * factor).mul_f64(object.scale(len));
-        object.asks.add(index, Ask { to, at: now, deadline: now.after(patience) });
-        link.asked += 1;
-        self.flow_control.asked(len);
-        self.download.charge(now, len.into(), self.bandwidth.download);
+        let len = object.chunk_len(index).unwrap_or(0);
+        let late = object.rarest.mark_requested(index);
+        let factor = if object.is_endgame() { 1 } else { 2 };
+        let timeout = (link.request_timeout() * factor).mul_f64(object.timeout_scale(len));
+        object.requests.add(index, ChunkRequest { to, sent_at: now, deadline: now.after(timeout) });
+        link.pending_requests += 1;
+        self.flow_control.on_requested(len);
+        self.download_throttle.charge(now, len.into(), self.bandwidth.download);
         if let Some(late) = late.filter(|late| *late != to && self.links.contains_key(late)) {
             self.send(late, SwarmMessage::Cancel { object: id, indexes: vec![index] });
         }
     }
 
     /// Ends one request. Returns true if it was pending. If it was the last one, the chunk can be requested again.
-    pub(super) fn end_ask(&mut self, id: ObjectId, index: u32, to: NodeId) -> bool {
+    pub(super) fn end_request(&mut self, id: ObjectId, index: u32, to: NodeId) -> bool {
         let Some(object) = self.objects.get_mut(&id) else { return false };
-        if object.asks.end(index, to).is_none() {
+        if object.requests.remove(index, to).is_none() {
             return false;
         }
-        self.flow_control.ended(object.len_of(index).unwrap_or(0));
+        self.flow_control.on_request_ended(object.chunk_len(index).unwrap_or(0));
         if let Some(link) = self.links.get_mut(&to) {
-            link.asked = link.asked.saturating_sub(1);
+            link.pending_requests = link.pending_requests.saturating_sub(1);
         }
-        if object.asks.of_chunk(index).is_empty() {
-            object.rarest.give_back(index);
+        if object.requests.for_chunk(index).is_empty() {
+            object.rarest.requeue(index);
         }
         true
     }
 
     /// Ends all requests to a neighbor for one object, and returns their chunks.
-    pub(super) fn end_asks_of(&mut self, id: ObjectId, node: NodeId) -> Vec<u32> {
-        let asked = self.objects.get(&id).map(|object| object.asks.of_node(node));
-        let asked = asked.unwrap_or_default();
-        for &index in &asked {
-            self.end_ask(id, index, node);
+    pub(super) fn end_requests_to(&mut self, id: ObjectId, node: NodeId) -> Vec<u32> {
+        let pending = self.objects.get(&id).map(|object| object.requests.requested_from(node));
+        let pending = pending.unwrap_or_default();
+        for &index in &pending {
+            self.end_request(id, index, node);
         }
-        asked
+        pending
     }
 
     /// Handles requests and promises that are late.
     pub(super) fn handle_late(&mut self, now: Instant) {
         for id in self.order.clone() {
             let Some(object) = self.objects.get_mut(&id) else { continue };
-            let patience = object.push_patience().as_micros();
-            let patience = u64::try_from(patience).unwrap_or(u64::MAX);
-            object.rarest.lapse(Instant::from_micros(now.as_micros().saturating_sub(patience) + 1));
-            while let Some((index, node)) = self.late(now, id) {
-                self.handle_late_ask(now, id, index, node);
+            let timeout = object.push_timeout().as_micros();
+            let timeout = u64::try_from(timeout).unwrap_or(u64::MAX);
+            object
+                .rarest
+                .expire_promises(Instant::from_micros(now.as_micros().saturating_sub(timeout) + 1));
+            while let Some((index, node)) = self.next_overdue(now, id) {
+                self.handle_late_request(now, id, index, node);
             }
         }
     }
 
-    fn late(&self, now: Instant, id: ObjectId) -> Option<(u32, NodeId)> {
-        self.objects.get(&id).and_then(|object| object.asks.late(now))
+    fn next_overdue(&self, now: Instant, id: ObjectId) -> Option<(u32, NodeId)> {
+        self.objects.get(&id).and_then(|object| object.requests.first_overdue(now))
     }
 
-    fn handle_late_ask(&mut self, now: Instant, id: ObjectId, index: u32, node: NodeId) {
+    fn handle_late_request(&mut self, now: Instant, id: ObjectId, index: u32, node: NodeId) {
         let Some(link) = self.links.get_mut(&node) else {
-            self.end_ask(id, index, node);
+            self.end_request(id, index, node);
             return;
         };
-        if link.late(now) {
+        if link.record_late(now) {
             self.suspend(node);
             return;
         }
-        let later = now.after(link.expected() * 2);
+        let later = now.after(link.response_time() * 2);
         let Some(object) = self.objects.get_mut(&id) else { return };
-        object.asks.extend(index, node, later);
-        if object.asks.of_chunk(index).len() >= COPIES_MAX {
+        object.requests.extend_deadline(index, node, later);
+        if object.requests.for_chunk(index).len() >= REQUESTS_PER_CHUNK_MAX {
             return;
         }
-        if let Some(other) = self.choose(id, index) {
-            self.ask(now, id, index, other);
+        if let Some(other) = self.choose_source(id, index) {
+            self.record_request(now, id, index, other);
             self.send(other, SwarmMessage::Request { object: id, indexes: vec![index] });
         }
     }
@@ -154,17 +158,17 @@ impl Swarm {
     /// Stops asking a neighbor that does not answer. Its chunks no longer count as copies.
     fn suspend(&mut self, node: NodeId) {
         for id in self.order.clone() {
-            self.withdraw(id, node);
+            self.cancel_requests_to(id, node);
         }
     }
 
     /// Cancels the pending requests to a neighbor that is not to be asked now.
-    pub(super) fn withdraw(&mut self, id: ObjectId, node: NodeId) {
-        let indexes = self.end_asks_of(id, node);
+    pub(super) fn cancel_requests_to(&mut self, id: ObjectId, node: NodeId) {
+        let indexes = self.end_requests_to(id, node);
         if !indexes.is_empty() {
             self.send(node, SwarmMessage::Cancel { object: id, indexes });
         }
-        self.recount(id, node);
+        self.update_counted(id, node);
     }
 }
 
@@ -172,42 +176,42 @@ impl Swarm {
 /// `None` if that is the origin and a busy neighbor costs less. That neighbor is worth waiting for: few nodes
 /// have the chunk yet, and all others would turn to the origin. A neighbor in another zone
 /// is asked only if none in the own zone has the chunk, or if a request for it is already late.
-fn cheapest(
-    object: &Object,
+fn cheapest_source(
+    object: &ObjectState,
     links: &SwarmNeighbors,
     index: u32,
     limit: u64,
     rng: &mut Rng,
 ) -> Option<NodeId> {
-    let asked = object.asks.of_chunk(index);
+    let pending = object.requests.for_chunk(index);
     let mut best: Option<(u64, NodeId)> = None;
-    let mut least_of_busy = u64::MAX;
+    let mut lowest_busy_cost = u64::MAX;
     let mut local_holder = false;
     for (&node, view) in &object.views {
         if !view.counted || !view.have.contains(index) {
             continue;
         }
         let Some(link) = links.get(&node) else { continue };
-        local_holder |= !link.foreign;
-        if asked.iter().any(|ask| ask.to == node) {
+        local_holder |= !link.is_remote_zone;
+        if pending.iter().any(|request| request.to == node) {
             continue;
         }
-        let expected = u64::try_from(link.expected().as_micros()).unwrap_or(u64::MAX);
+        let expected = u64::try_from(link.response_time().as_micros()).unwrap_or(u64::MAX);
         let origin = if view.origin { ORIGIN_COST } else { 1 };
-        let distance = if link.foreign { FOREIGN_COST } else { 1 };
+        let distance = if link.is_remote_zone { REMOTE_ZONE_COST } else { 1 };
         // Neighbors with similar costs share the load at random.
-        let luck = 8 + rng.below(4);
-        let queue = u64::from(link.asked) + 1;
-        let cost = expected.saturating_mul(queue * origin * distance * luck);
-        if u64::from(link.asked) >= limit {
-            least_of_busy = least_of_busy.min(cost);
+        let jitter = 8 + rng.below(4);
+        let queue = u64::from(link.pending_requests) + 1;
+        let cost = expected.saturating_mul(queue * origin * distance * jitter);
+        if u64::from(link.pending_requests) >= limit {
+            lowest_busy_cost = lowest_busy_cost.min(cost);
         } else if best.is_none_or(|(least, _)| cost < least) {
             best = Some((cost, node));
         }
     }
     let is_origin = |node: &NodeId| object.views.get(node).is_some_and(|view| view.origin);
-    let best = best.filter(|(cost, node)| !is_origin(node) || *cost < least_of_busy);
-    let near = |node: &NodeId| links.get(node).is_some_and(|link| !link.foreign);
-    let may = |node: &NodeId| !local_holder || !asked.is_empty() || near(node);
-    best.map(|(_, node)| node).filter(may)
+    let best = best.filter(|(cost, node)| !is_origin(node) || *cost < lowest_busy_cost);
+    let is_local = |node: &NodeId| links.get(node).is_some_and(|link| !link.is_remote_zone);
+    let is_allowed = |node: &NodeId| !local_holder || !pending.is_empty() || is_local(node);
+    best.map(|(_, node)| node).filter(is_allowed)
 }

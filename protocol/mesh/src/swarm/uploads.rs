@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use super::ObjectId;
-use super::neighbor::blend;
+use super::neighbor::smooth;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
@@ -14,15 +14,15 @@ use baton_base::time::Instant;
 pub(super) const UPLOADS_MAX: u32 = 12;
 /// Maximum number of simultaneous uploads before any has ended. Nothing else uses the uplink yet, so a few
 /// fill it and the first chunks arrive sooner. The limit grows by one for every two uploads that end.
-const UPLOADS_FIRST: u32 = 2;
+const UPLOADS_INITIAL: u32 = 2;
 /// Maximum number of simultaneous uploads including crawling ones, which do not use the uplink.
 const UPLOADS_HARD_MAX: u32 = 32;
 /// An upload is crawling once it has taken this many times the typical duration.
-const CRAWLS_AT: u32 = 4;
+const STALL_FACTOR: u32 = 4;
 /// Minimum duration of a crawling upload.
-const CRAWLS_MIN: Duration = Duration::from_millis(200);
+const STALL_DURATION_MIN: Duration = Duration::from_millis(200);
 /// Assumed duration of an upload before any has ended.
-const TYPICAL_FIRST: Duration = Duration::from_millis(500);
+const TYPICAL_DURATION_INITIAL: Duration = Duration::from_millis(500);
 
 /// Parts into which the slot of an upload is divided. The limits above count whole slots.
 pub(super) const SLOT_PARTS: u32 = 16;
@@ -30,11 +30,11 @@ pub(super) const SLOT_PARTS: u32 = 16;
 /// their way wake for a few of them.
 const PART_BYTES: u32 = 4 * 1024;
 /// Size from which a chunk takes a whole slot. Only the last chunk of a file is smaller.
-const WHOLE_FROM_BYTES: u32 = 16 * 1024;
+const WHOLE_SLOT_BYTES_MIN: u32 = 16 * 1024;
 
 /// Returns the parts of a slot that the upload of a chunk takes.
-pub(super) fn parts_of(bytes: u32) -> u32 {
-    if bytes < WHOLE_FROM_BYTES { bytes.div_ceil(PART_BYTES).max(1) } else { SLOT_PARTS }
+pub(super) fn slot_parts(bytes: u32) -> u32 {
+    if bytes < WHOLE_SLOT_BYTES_MIN { bytes.div_ceil(PART_BYTES).max(1) } else { SLOT_PARTS }
 }
 
 /// Receiver, object and chunk index of an upload.
@@ -49,7 +49,7 @@ pub(super) struct Uploads {
     parts: u32,
     /// Parts by their start. Each event asks for the crawling ones, among hundreds of small files.
     by_start: BTreeMap<Instant, u32>,
-    typical: Duration,
+    typical_duration: Duration,
     ended: u32,
 }
 
@@ -59,21 +59,24 @@ impl Uploads {
             running: BTreeMap::new(),
             parts: 0,
             by_start: BTreeMap::new(),
-            typical: TYPICAL_FIRST,
+            typical_duration: TYPICAL_DURATION_INITIAL,
             ended: 0,
         }
     }
 
     /// Returns whether another upload may start.
     pub fn has_slot(&self, now: Instant) -> bool {
-        let limit = UPLOADS_MAX.min(UPLOADS_FIRST + self.ended / 2) * SLOT_PARTS;
+        let limit = UPLOADS_MAX.min(UPLOADS_INITIAL + self.ended / 2) * SLOT_PARTS;
         if self.parts < limit {
             return true;
         }
-        let crawls = (self.typical * CRAWLS_AT).max(CRAWLS_MIN);
-        let crawling = self.by_start.iter().take_while(|(began, _)| now.since(**began) >= crawls);
-        let brisk = self.parts - crawling.map(|(_, parts)| parts).sum::<u32>();
-        brisk < limit && self.parts < UPLOADS_HARD_MAX * SLOT_PARTS
+        let stall_time = (self.typical_duration * STALL_FACTOR).max(STALL_DURATION_MIN);
+        let stalled = self
+            .by_start
+            .iter()
+            .take_while(|(started_at, _)| now.since(**started_at) >= stall_time);
+        let active = self.parts - stalled.map(|(_, parts)| parts).sum::<u32>();
+        active < limit && self.parts < UPLOADS_HARD_MAX * SLOT_PARTS
     }
 
     pub fn start(&mut self, now: Instant, key: UploadKey, parts: u32) {
@@ -93,24 +96,24 @@ impl Uploads {
 
     /// Removes an upload that was sent, and records its duration. Returns its parts if it was in progress.
     pub fn finish(&mut self, now: Instant, key: &UploadKey) -> Option<u32> {
-        let (began, parts) = self.remove(key)?;
-        self.typical = blend(self.typical, now.since(began));
+        let (started_at, parts) = self.remove(key)?;
+        self.typical_duration = smooth(self.typical_duration, now.since(started_at));
         Some(parts)
     }
 
     fn remove(&mut self, key: &UploadKey) -> Option<(Instant, u32)> {
-        let (began, parts) = self.running.remove(key)?;
+        let (started_at, parts) = self.running.remove(key)?;
         self.parts -= parts;
-        if let Some(left @ 1..) = self.by_start.remove(&began).map(|all| all - parts) {
-            self.by_start.insert(began, left);
+        if let Some(left @ 1..) = self.by_start.remove(&started_at).map(|all| all - parts) {
+            self.by_start.insert(started_at, left);
         }
         self.ended = self.ended.saturating_add(1);
-        Some((began, parts))
+        Some((started_at, parts))
     }
 
-    /// Returns the uploads that satisfy `wanted`.
-    pub fn matching(&self, wanted: impl Fn(&UploadKey) -> bool) -> Vec<UploadKey> {
-        self.running.keys().filter(|key| wanted(key)).copied().collect()
+    /// Returns the uploads that satisfy `predicate`.
+    pub fn matching(&self, predicate: impl Fn(&UploadKey) -> bool) -> Vec<UploadKey> {
+        self.running.keys().filter(|key| predicate(key)).copied().collect()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -128,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uploads_that_crawl_leave_room_for_others_up_to_a_bound() {
+    fn stalled_uploads_free_their_slots_up_to_the_hard_limit() {
         let object = super::super::tests::object();
         let mut uploads = Uploads::new();
         let mut now = Instant::ZERO;
@@ -138,7 +141,7 @@ mod tests {
                 uploads.start(now, (NodeId([0; 32]), object, started), SLOT_PARTS);
                 started += 1;
             }
-            now = now.after(TYPICAL_FIRST * CRAWLS_AT);
+            now = now.after(TYPICAL_DURATION_INITIAL * STALL_FACTOR);
         }
         assert_eq!(started, 32);
         assert!(uploads.end(&(NodeId([0; 32]), object, 0)).is_some() && !uploads.is_empty());
@@ -150,7 +153,7 @@ mod tests {
             let (mut uploads, mut started) = (Uploads::new(), 0);
             while uploads.has_slot(Instant::ZERO) {
                 let key = (NodeId([0; 32]), super::super::tests::object(), started);
-                uploads.start(Instant::ZERO, key, parts_of(bytes));
+                uploads.start(Instant::ZERO, key, slot_parts(bytes));
                 started += 1;
             }
             started

@@ -7,25 +7,25 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::announce::Tell;
+use super::announce::AnnounceUrgency;
 use super::machine::Swarm;
-use super::object::View;
-use super::{ObjectId, Part, SwarmMessage};
+use super::object::NeighborView;
+use super::{ObjectId, ReleasePart, SwarmMessage};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 
 /// Time in which twice as many nodes of a zone begin to import.
-const STEP: Duration = Duration::from_secs(1);
+const IMPORT_DELAY_STEP: Duration = Duration::from_secs(1);
 
 /// Number of owed chunks from which on a neighbor is too slow to pass chunks on to its zone.
 const BACKLOG_MAX: usize = 4;
 
 /// Whether a node requests the chunks of an object from other zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Import {
+pub(super) enum ImportState {
     /// Chunks arrive, or other zones have none to offer.
-    Needless,
+    Unneeded,
     /// Nothing has arrived since the last check.
     Idle,
     /// Other zones have missing chunks. The node waits for its own zone until this time.
@@ -34,53 +34,56 @@ pub(super) enum Import {
     Active,
 }
 
-impl Import {
+impl ImportState {
     /// Returns the time at which the import begins, unless a chunk arrives before.
-    pub fn begins_at(self) -> Option<Instant> {
+    pub fn starts_at(self) -> Option<Instant> {
         if let Self::Waiting(at) = self { Some(at) } else { None }
     }
 
     /// Records a new chunk. One that came without a request shows that the usual way into the zone works.
-    pub fn arrived(&mut self, was_requested: bool) {
+    pub fn record_arrival(&mut self, was_requested: bool) {
         if *self != Self::Active || !was_requested {
-            *self = Self::Needless;
+            *self = Self::Unneeded;
         }
     }
 }
 
 impl Swarm {
-    pub(super) fn is_foreign(&self, node: NodeId) -> bool {
-        self.links.get(&node).is_some_and(|link| link.foreign)
+    pub(super) fn is_in_remote_zone(&self, node: NodeId) -> bool {
+        self.links.get(&node).is_some_and(|link| link.is_remote_zone)
     }
 
     /// Returns whether this node may request chunks from other zones. A manifest is too small to be worth the wait.
-    pub(super) fn imports(&self, id: ObjectId) -> bool {
-        let is_active = self.objects.get(&id).is_some_and(|it| it.import == Import::Active);
-        is_active || id.part == Part::Manifest || self.links.values().all(|link| link.foreign)
+    pub(super) fn may_import(&self, id: ObjectId) -> bool {
+        let is_active = self.objects.get(&id).is_some_and(|it| it.import == ImportState::Active);
+        is_active
+            || id.part == ReleasePart::Manifest
+            || self.links.values().all(|link| link.is_remote_zone)
     }
 
     /// Begins or ends the import of an object, and counts the copies in other zones accordingly.
-    pub(super) fn review_import(&mut self, now: Instant, id: ObjectId) {
-        let Some(object) = self.objects.get(&id).filter(|it| it.incomplete()) else { return };
-        let (foreign, local): (Vec<NodeId>, Vec<_>) =
-            object.views.keys().partition(|node| self.is_foreign(**node));
-        let has_more = |view: &View| view.have.iter().any(|index| !object.have.contains(index));
-        let is_offered = || foreign.iter().filter_map(|node| object.views.get(node)).any(has_more);
+    pub(super) fn update_import(&mut self, now: Instant, id: ObjectId) {
+        let Some(object) = self.objects.get(&id).filter(|it| it.is_incomplete()) else { return };
+        let (remote, local): (Vec<NodeId>, Vec<_>) =
+            object.views.keys().partition(|node| self.is_in_remote_zone(**node));
+        let has_more =
+            |view: &NeighborView| view.have.iter().any(|index| !object.have.contains(index));
+        let is_offered = || remote.iter().filter_map(|node| object.views.get(node)).any(has_more);
         let next = match object.import {
-            Import::Needless => Import::Idle,
-            Import::Waiting(until) if now >= until => Import::Active,
-            Import::Waiting(until) => Import::Waiting(until),
-            _ if !is_offered() => Import::Idle,
-            Import::Idle => Import::Waiting(now.after(self.import_delay(local.len()))),
-            Import::Active => Import::Active,
+            ImportState::Unneeded => ImportState::Idle,
+            ImportState::Waiting(until) if now >= until => ImportState::Active,
+            ImportState::Waiting(until) => ImportState::Waiting(until),
+            _ if !is_offered() => ImportState::Idle,
+            ImportState::Idle => ImportState::Waiting(now.after(self.import_delay(local.len()))),
+            ImportState::Active => ImportState::Active,
         };
         self.objects.entry(id).and_modify(|object| object.import = next);
-        foreign.into_iter().for_each(|node| self.recount(id, node));
+        remote.into_iter().for_each(|node| self.update_counted(id, node));
     }
 
     /// Tells an origin in a large mesh how many zones this node can supply. Not every node there has a neighbor in each.
-    pub(super) fn tell_reach(&mut self, origin: NodeId) {
-        if self.is_large() {
+    pub(super) fn send_reach(&mut self, origin: NodeId) {
+        if self.is_large_mesh() {
             let zones =
                 self.links.values().map(|link| &link.zone).chain([&self.zone]).collect_set();
             let zones = u8::try_from(zones.len()).unwrap_or(u8::MAX);
@@ -94,56 +97,61 @@ impl Swarm {
         if local == 0 {
             return Duration::ZERO;
         }
-        let nodes = if self.is_large() { self.nodes } else { local + 1 } as u64;
+        let nodes = if self.is_large_mesh() { self.mesh_size } else { local + 1 } as u64;
         let steps = nodes.ilog2() / 2 + (1 + self.rng.below(nodes)).ilog2();
-        STEP * steps + STEP * u32::try_from(self.rng.below(1_000)).unwrap_or(0) / 1_000
+        IMPORT_DELAY_STEP * steps
+            + IMPORT_DELAY_STEP * u32::try_from(self.rng.below(1_000)).unwrap_or(0) / 1_000
     }
 
     /// Returns the nodes to which this node owes a chunk that arrived without a request. A chunk from the origin is owed to all
     /// nodes of this zone and to one node in each other zone, which then owes it to its own zone.
-    pub(super) fn owed_to(&self, id: ObjectId, index: u32, from: NodeId) -> Vec<NodeId> {
+    pub(super) fn forward_targets(&self, id: ObjectId, index: u32, from: NodeId) -> Vec<NodeId> {
         let Some(object) = self.objects.get(&id) else { return Vec::new() };
         let is_first = object.views.get(&from).is_some_and(|view| view.origin);
-        if !is_first && !self.is_foreign(from) {
+        if !is_first && !self.is_in_remote_zone(from) {
             return Vec::new();
         }
         let mut zones = BTreeMap::<_, Vec<_>>::new();
         for (node, view) in object.views.iter().filter(|(_, view)| !view.origin) {
-            if let Some(link) = self.links.get(node).filter(|link| link.takes_unasked()) {
+            if let Some(link) = self.links.get(node).filter(|link| link.accepts_pushes()) {
                 zones.entry(&link.zone).or_default().push((*node, view));
             }
         }
-        let lacks = |zone: &Vec<(NodeId, &View)>| zone.iter().all(|it| !it.1.have.contains(index));
-        let local = zones.remove(&self.zone).filter(|zone| is_first || lacks(zone));
-        let foreign = zones.values().filter(|zone| is_first && lacks(zone));
+        let is_missing =
+            |zone: &Vec<(NodeId, &NeighborView)>| zone.iter().all(|it| !it.1.have.contains(index));
+        let local = zones.remove(&self.zone).filter(|zone| is_first || is_missing(zone));
+        let remote = zones.values().filter(|zone| is_first && is_missing(zone));
         // A neighbor that still waits for an earlier chunk is better off if it requests this one from whoever has it first.
         let local = local.into_iter().flatten().filter(|(_, view)| view.owed.is_empty());
         let local = local.map(|(node, _)| node);
-        local.chain(foreign.filter_map(|zone| entrance(zone, index))).collect()
+        local.chain(remote.filter_map(|zone| zone_gateway(zone, index))).collect()
     }
 
     /// Promises the chunks that this node got first to a neighbor whose zone has not wanted the object so far.
     pub(super) fn supply_new_zone(&mut self, now: Instant, id: ObjectId, node: NodeId) {
-        let Some(link) = self.links.get(&node).filter(|it| it.foreign && it.takes_unasked()) else {
+        let Some(link) =
+            self.links.get(&node).filter(|it| it.is_remote_zone && it.accepts_pushes())
+        else {
             return;
         };
         let Some(object) = self.objects.get_mut(&id) else { return };
-        let is_there =
+        let is_in_same_zone =
             |other: &&NodeId| self.links.get(other).is_some_and(|it| it.zone == link.zone);
-        if object.views.keys().filter(is_there).count() > 1 {
+        if object.views.keys().filter(is_in_same_zone).count() > 1 {
             return;
         }
         let Some(view) = object.views.get_mut(&node).filter(|view| !view.origin) else { return };
-        let owed = object.got_first.iter().filter(|index| !view.have.contains(*index));
+        let owed = object.received_first.iter().filter(|index| !view.have.contains(*index));
         let owed: Vec<u32> = owed.collect();
         view.owed.extend(&owed);
         object.may_have_work = true;
-        owed.into_iter().for_each(|index| self.tell(now, id, node, index, Tell::Owed));
+        owed.into_iter()
+            .for_each(|index| self.announce_to(now, id, node, index, AnnounceUrgency::Owed));
     }
 }
 
 /// Picks the node through which a chunk enters a zone. The nodes take turns, except those that lag behind.
-fn entrance(zone: &[(NodeId, &View)], index: u32) -> Option<NodeId> {
-    let in_turn = zone.iter().cycle().skip(index as usize % zone.len().max(1)).take(zone.len());
-    in_turn.min_by_key(|(_, view)| view.owed.len() / BACKLOG_MAX).map(|(node, _)| *node)
+fn zone_gateway(zone: &[(NodeId, &NeighborView)], index: u32) -> Option<NodeId> {
+    let rotation = zone.iter().cycle().skip(index as usize % zone.len().max(1)).take(zone.len());
+    rotation.min_by_key(|(_, view)| view.owed.len() / BACKLOG_MAX).map(|(node, _)| *node)
 }

@@ -17,14 +17,14 @@ pub(super) enum ArmorError {
 }
 
 /// Returns `bytes` as text.
-pub(super) fn write(prefix: &str, mut bytes: Vec<u8>) -> String {
+pub(super) fn encode(prefix: &str, mut bytes: Vec<u8>) -> String {
     bytes.extend(checksum(&bytes));
     format!("{prefix}{}", BASE64URL_NOPAD.encode(&bytes))
 }
 
 /// Returns the bytes of a text of at most `max` letters after its prefix. Surrounding white space and a byte order mark
 /// are ignored.
-pub(super) fn read(prefix: &str, text: &str, max: usize) -> Result<Vec<u8>, ArmorError> {
+pub(super) fn decode(prefix: &str, text: &str, max: usize) -> Result<Vec<u8>, ArmorError> {
     let text = text
         .trim_start_matches('\u{feff}')
         .trim()

@@ -11,7 +11,7 @@ use baton_base::time::UnixTime;
 
 /// Permission that a token gives to its holder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
+pub struct TokenGrant {
     /// Mesh that the token admits nodes to.
     pub mesh: MeshId,
     /// Public key of the token.
@@ -44,10 +44,10 @@ impl ServerRights {
 
     /// Returns these rights and the other ones together.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub fn union(self, other: Self) -> Self {
         Self {
-            groups: self.groups.and(other.groups),
-            balancers: self.balancers.and(other.balancers),
+            groups: self.groups.union(other.groups),
+            balancers: self.balancers.union(other.balancers),
         }
     }
 }
@@ -94,8 +94,8 @@ impl fmt::Display for MemberRole {
 
 /// Proof of a node's membership, by the chain root → token → node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Certificate {
-    /// Encoded [`Grant`].
+pub struct NodeCertificate {
+    /// Encoded [`TokenGrant`].
     #[serde(with = "serde_bytes")]
     pub grant: Vec<u8>,
     /// Signature of `grant` by the root key.

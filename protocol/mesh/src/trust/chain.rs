@@ -1,10 +1,10 @@
 //! Verification of a node's certificate: root → token → node.
 
-use crate::trust::certificate::{Certificate, Grant, MemberRole, SignedGrant};
-use crate::trust::first_format::FirstGrant;
+use crate::trust::certificate::{MemberRole, NodeCertificate, SignedGrant, TokenGrant};
+use crate::trust::format_v1::GrantV1;
 use crate::trust::key::Signature;
 use crate::trust::key::{self, SecretKey, SignaturePurpose};
-use baton_base::codec::or_first;
+use baton_base::codec::or_format_v1;
 use baton_base::codec::{self, DecodeError};
 use baton_base::id::{MeshId, NodeId};
 use baton_base::time::UnixTime;
@@ -49,16 +49,16 @@ pub enum ChainError {
 ///
 /// A valid certificate says that `cert.node` was admitted to `mesh` as `cert.role`. The connection proves whether the
 /// peer *is* `cert.node`, and `Sessions::prove` compares the two. The leader
-/// checks the expiry and the number of uses once, when the node is admitted: see [`Grant::expired_at`].
+/// checks the expiry and the number of uses once, when the node is admitted: see [`TokenGrant::is_expired_at`].
 ///
 /// # Errors
 /// See [`ChainError`].
-pub fn verify(mesh: MeshId, cert: &Certificate) -> Result<Grant, ChainError> {
+pub fn verify(mesh: MeshId, cert: &NodeCertificate) -> Result<TokenGrant, ChainError> {
     let grant = verify_grant(mesh, &cert.grant, &cert.by_root)?;
     if !grant.role.may_admit(cert.role) {
         return Err(ChainError::RoleEscalation { granted: grant.role, claimed: cert.role });
     }
-    let statement = admission(&cert.grant, cert.node, cert.role);
+    let statement = admission_statement(&cert.grant, cert.node, cert.role);
     key::verify(&grant.token.0, SignaturePurpose::Admission, &statement, &cert.by_token)
         .map_err(|_| ChainError::ForgedNode)?;
     Ok(grant)
@@ -69,7 +69,7 @@ pub(super) fn verify_grant(
     mesh: MeshId,
     bytes: &[u8],
     by_root: &Signature,
-) -> Result<Grant, ChainError> {
+) -> Result<TokenGrant, ChainError> {
     if bytes.len() > GRANT_BYTES_MAX {
         return Err(ChainError::TooLarge(bytes.len()));
     }
@@ -82,16 +82,16 @@ pub(super) fn verify_grant(
     Ok(grant)
 }
 
-fn read_grant(bytes: &[u8]) -> Result<Grant, DecodeError> {
-    or_first::<FirstGrant, _>(codec::decode(bytes), bytes)
+fn read_grant(bytes: &[u8]) -> Result<TokenGrant, DecodeError> {
+    or_format_v1::<GrantV1, _>(codec::decode(bytes), bytes)
 }
 
-impl Certificate {
+impl NodeCertificate {
     /// Returns the grant that the certificate is based on, without a check of any signature.
     ///
     /// # Errors
     /// The grant cannot be decoded.
-    pub fn grant(&self) -> Result<Grant, DecodeError> {
+    pub fn grant(&self) -> Result<TokenGrant, DecodeError> {
         read_grant(&self.grant)
     }
 }
@@ -101,26 +101,26 @@ impl SignedGrant {
     ///
     /// # Errors
     /// See [`ChainError`].
-    pub fn verify(&self, mesh: MeshId) -> Result<Grant, ChainError> {
+    pub fn verify(&self, mesh: MeshId) -> Result<TokenGrant, ChainError> {
         verify_grant(mesh, &self.bytes, &self.by_root)
     }
 }
 
 /// Creates the last link of the chain: the certificate of a node.
-pub(super) fn admit(
+pub(super) fn issue_certificate(
     grant: &[u8],
     by_root: &Signature,
     token: &SecretKey,
     node: NodeId,
     role: MemberRole,
-) -> Certificate {
-    let by_token = token.sign(SignaturePurpose::Admission, &admission(grant, node, role));
-    Certificate { grant: grant.to_vec(), by_root: by_root.clone(), node, role, by_token }
+) -> NodeCertificate {
+    let by_token = token.sign(SignaturePurpose::Admission, &admission_statement(grant, node, role));
+    NodeCertificate { grant: grant.to_vec(), by_root: by_root.clone(), node, role, by_token }
 }
 
 /// Returns the statement that a token signs: this node has this role under this grant. The statement includes the
 /// hash of the grant. Otherwise a second grant to the same token could give its terms to nodes of the first.
-fn admission(grant: &[u8], node: NodeId, role: MemberRole) -> Vec<u8> {
+fn admission_statement(grant: &[u8], node: NodeId, role: MemberRole) -> Vec<u8> {
     let role = match role {
         MemberRole::Member => 0,
         MemberRole::Witness => 1,
@@ -128,9 +128,9 @@ fn admission(grant: &[u8], node: NodeId, role: MemberRole) -> Vec<u8> {
     [blake3::hash(grant).as_bytes().as_slice(), &node.0, &[role]].concat()
 }
 
-impl Grant {
+impl TokenGrant {
     /// Returns whether the grant has expired.
-    pub fn expired_at(&self, now: UnixTime) -> bool {
+    pub fn is_expired_at(&self, now: UnixTime) -> bool {
         now > self.expires
     }
 }
@@ -149,7 +149,7 @@ mod tests {
 
     use super::*;
     use crate::trust::certificate::ServerRights;
-    use crate::trust::founder;
+    use crate::trust::founder_certificate;
     use baton_base::id::KeyId;
 
     fn root() -> SecretKey {
@@ -160,9 +160,9 @@ mod tests {
         MeshId(root().public())
     }
 
-    fn grant(role: MemberRole) -> Grant {
+    fn grant(role: MemberRole) -> TokenGrant {
         let token = KeyId(SecretKey::from_seed([2; 32]).public());
-        Grant {
+        TokenGrant {
             mesh: mesh(),
             token,
             expires: UnixTime(1_800_000_000),
@@ -172,18 +172,18 @@ mod tests {
         }
     }
 
-    fn certificate(grant: &Grant, role: MemberRole) -> Certificate {
+    fn certificate(grant: &TokenGrant, role: MemberRole) -> NodeCertificate {
         let bytes = codec::encode(grant);
         let by_root = root().sign(SignaturePurpose::Grant, &bytes);
-        admit(&bytes, &by_root, &SecretKey::from_seed([2; 32]), NodeId([3; 32]), role)
+        issue_certificate(&bytes, &by_root, &SecretKey::from_seed([2; 32]), NodeId([3; 32]), role)
     }
 
     #[test]
-    fn an_honest_chain_gives_its_grant() {
+    fn valid_chain_returns_its_grant() {
         let expected = grant(MemberRole::Member);
         let cert = certificate(&expected, MemberRole::Member);
         assert_eq!(verify(mesh(), &cert), Ok(expected));
-        let founded = founder(&root(), [9; 32], NodeId([3; 32]));
+        let founded = founder_certificate(&root(), [9; 32], NodeId([3; 32]));
         assert_eq!(verify(mesh(), &founded).map(|grant| grant.uses), Ok(1));
     }
 
@@ -208,21 +208,22 @@ mod tests {
         let mallory = SecretKey::from_seed([6; 32]);
         let by_mallory = mallory.sign(SignaturePurpose::Grant, &bytes);
         let token = SecretKey::from_seed([2; 32]);
-        let cert = admit(&bytes, &by_mallory, &token, NodeId([3; 32]), MemberRole::Member);
+        let cert =
+            issue_certificate(&bytes, &by_mallory, &token, NodeId([3; 32]), MemberRole::Member);
         assert_eq!(verify(mesh(), &cert), Err(ChainError::ForgedGrant));
     }
 
     #[test]
-    fn better_terms_of_another_grant_are_refused() {
+    fn certificate_with_a_swapped_grant_is_rejected() {
         let mut cert = certificate(&grant(MemberRole::Member), MemberRole::Member);
-        let better = codec::encode(&Grant { uses: 1000, ..grant(MemberRole::Member) });
+        let better = codec::encode(&TokenGrant { uses: 1000, ..grant(MemberRole::Member) });
         cert.by_root = root().sign(SignaturePurpose::Grant, &better);
         cert.grant = better;
         assert_eq!(verify(mesh(), &cert), Err(ChainError::ForgedNode));
     }
 
     #[test]
-    fn a_role_goes_down_and_never_up() {
+    fn role_cannot_exceed_the_granted_one() {
         use MemberRole::{Member, Witness};
         for (granted, claimed) in [(Member, Member), (Member, Witness), (Witness, Witness)] {
             assert!(verify(mesh(), &certificate(&grant(granted), claimed)).is_ok());
@@ -237,10 +238,10 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_ends_after_its_last_second() {
+    fn grant_expires_after_its_last_second() {
         let grant = grant(MemberRole::Member);
-        assert!(!grant.expired_at(UnixTime(1_800_000_000)));
-        assert!(grant.expired_at(UnixTime(1_800_000_001)));
+        assert!(!grant.is_expired_at(UnixTime(1_800_000_000)));
+        assert!(grant.is_expired_at(UnixTime(1_800_000_001)));
     }
 
     #[test]
@@ -280,7 +281,7 @@ mod tests {
         for bit in 0..whole.len() * 8 {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            let read = codec::decode::<Certificate>(&bytes);
+            let read = codec::decode::<NodeCertificate>(&bytes);
             assert!(read.map_or(true, |cert| verify(mesh(), &cert).is_err()), "bit {bit}");
         }
     }
@@ -289,7 +290,7 @@ mod tests {
         #[test]
         fn noise_is_an_error(grant: Vec<u8>, by_root: Vec<u8>, by_token: Vec<u8>, node: [u8; 32], mesh: [u8; 32]) {
             let (by_root, by_token) = (Signature(by_root), Signature(by_token));
-            let cert = Certificate { grant, by_root, node: NodeId(node), role: MemberRole::Member, by_token };
+            let cert = NodeCertificate { grant, by_root, node: NodeId(node), role: MemberRole::Member, by_token };
             prop_assert!(verify(MeshId(mesh), &cert).is_err());
         }
     }

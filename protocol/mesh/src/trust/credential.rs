@@ -82,16 +82,16 @@ pub enum Permission {
 impl Rights {
     /// Returns all rights that a key can have.
     pub fn all() -> Self {
-        Self { services: Scope::All, ..Self::orders(Scope::All) }
+        Self { services: Scope::All, ..Self::for_commands(Scope::All) }
     }
 
     /// Returns the right to sign releases of these services, and no orders.
-    pub fn releases(services: Scope<ServiceName>) -> Self {
+    pub fn for_releases(services: Scope<ServiceName>) -> Self {
         Self { services, ..Self::none() }
     }
 
     /// Returns the right to give orders about these groups, and to sign no releases.
-    pub fn orders(groups: Scope<GroupName>) -> Self {
+    pub fn for_commands(groups: Scope<GroupName>) -> Self {
         Self { groups, ..Self::none() }
     }
 
@@ -147,7 +147,7 @@ impl<T: Ord> Scope<T> {
 
     /// Returns the scope with the services or groups of both.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub fn union(self, other: Self) -> Self {
         match (self, other) {
             (Self::Only(mut names), Self::Only(more)) => {
                 names.extend(more);
@@ -175,7 +175,7 @@ impl Credential {
     }
 
     /// Returns whether the credential has expired.
-    pub fn expired_at(&self, now: UnixTime) -> bool {
+    pub fn is_expired_at(&self, now: UnixTime) -> bool {
         self.expires.is_some_and(|expires| now > expires)
     }
 
@@ -263,13 +263,13 @@ impl KnownCredentials {
 
     /// Returns the newest credential of the same key.
     pub fn newest<'a>(&'a self, credential: &'a Credential) -> &'a Credential {
-        self.of(credential.key)
+        self.get(credential.key)
             .filter(|known| known.serial > credential.serial)
             .unwrap_or(credential)
     }
 
     /// Returns the credential of a key.
-    pub fn of(&self, key: KeyId) -> Option<&Credential> {
+    pub fn get(&self, key: KeyId) -> Option<&Credential> {
         self.0.get(&key)
     }
 
@@ -315,7 +315,7 @@ struct SignerBody {
 
 impl Signer {
     /// Gives rights in the mesh of `root` to a key, until it expires.
-    pub fn appoint(
+    pub fn issue(
         root: &SecretKey,
         key: SecretKey,
         name: KeyName,
@@ -338,12 +338,12 @@ impl Signer {
     }
 
     /// Signs the order of a person. `bytes` are those of a whole command.
-    pub fn sign_order(&self, bytes: &[u8]) -> Signature {
-        self.key.sign(SignaturePurpose::Order, bytes)
+    pub fn sign_operator_command(&self, bytes: &[u8]) -> Signature {
+        self.key.sign(SignaturePurpose::OperatorCommand, bytes)
     }
 
     /// Signs a pass to read the output of a service.
-    pub fn sign_pass(&self, bytes: &[u8]) -> Signature {
+    pub fn sign_output_pass(&self, bytes: &[u8]) -> Signature {
         self.key.sign(SignaturePurpose::OutputPass, bytes)
     }
 
@@ -365,7 +365,7 @@ impl Signer {
     /// Returns the secret text, from which the signer can be read again. Whoever has it has all rights of the key.
     pub fn to_secret_text(&self) -> String {
         let body = SignerBody { seed: self.key.seed(), credential: self.signed.clone() };
-        armor::write(PREFIX, codec::encode(&body))
+        armor::encode(PREFIX, codec::encode(&body))
     }
 }
 
@@ -374,7 +374,7 @@ impl FromStr for Signer {
 
     /// Reads the secret text of a signer. Surrounding white space is ignored.
     fn from_str(text: &str) -> Result<Self, SignerError> {
-        let body = armor::read(PREFIX, text, TEXT_BYTES_MAX).map_err(|error| match error {
+        let body = armor::decode(PREFIX, text, TEXT_BYTES_MAX).map_err(|error| match error {
             ArmorError::Prefix => SignerError::Prefix,
             ArmorError::Damaged => SignerError::Damaged,
         })?;
@@ -450,9 +450,9 @@ mod tests {
     }
 
     fn signer() -> Signer {
-        let rights = Rights::releases(Scope::Only(["web".parse().unwrap()].into()));
+        let rights = Rights::for_releases(Scope::Only(["web".parse().unwrap()].into()));
         let (key, name) = (SecretKey::from_seed([1; 32]), "ci".parse().unwrap());
-        Signer::appoint(&root(), key, name, rights, Some(UnixTime(50)))
+        Signer::issue(&root(), key, name, rights, Some(UnixTime(50)))
     }
 
     fn mesh() -> MeshId {
@@ -466,7 +466,7 @@ mod tests {
         assert!(read.rights.services.contains(&"web".parse().unwrap()));
         assert!(!read.rights.services.contains(&"billing".parse().unwrap()));
         assert!(!read.rights.groups.contains(&"web".parse().unwrap()));
-        assert!(!read.expired_at(UnixTime(50)) && read.expired_at(UnixTime(51)));
+        assert!(!read.is_expired_at(UnixTime(50)) && read.is_expired_at(UnixTime(51)));
     }
 
     #[test]
@@ -481,13 +481,13 @@ mod tests {
     }
 
     #[test]
-    fn a_signer_comes_back_from_its_text_and_only_with_its_own_credential() {
+    fn signer_round_trips_through_text_only_with_its_own_credential() {
         let read: Signer = format!(" {}\n", signer().to_secret_text()).parse().unwrap();
         assert_eq!(read.credential(), signer().credential());
         assert_eq!(read.key().seed(), signer().key().seed());
         let credential = signer().signed_credential().clone();
         let stolen = SignerBody { seed: [2; 32], credential };
-        let text = armor::write(PREFIX, codec::encode(&stolen));
+        let text = armor::encode(PREFIX, codec::encode(&stolen));
         assert_eq!(text.parse::<Signer>().unwrap_err(), SignerError::Forged);
         assert_eq!("hello".parse::<Signer>().unwrap_err(), SignerError::Prefix);
         let text = signer().to_secret_text();
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revocation_stands_whatever_comes_later_from_before_it() {
+    fn older_credential_cannot_undo_a_revocation() {
         let (mut known, old) = (KnownCredentials::default(), signer().credential().clone());
         assert!(known.add(old.clone()));
         assert!(known.add(old.revocation()));
@@ -514,14 +514,14 @@ mod tests {
     #[test]
     fn the_number_of_known_keys_has_a_bound() {
         let mut known = KnownCredentials::default();
-        let of = |number: usize| {
+        let credential_for = |number: usize| {
             let mut key = KeyId([0; 32]);
             key.0[..8].copy_from_slice(&number.to_le_bytes());
             Credential { key, ..signer().credential().clone() }
         };
-        assert!((0..CREDENTIALS_MAX).all(|number| known.add(of(number))));
-        assert!(!known.add(of(CREDENTIALS_MAX)));
-        assert!(known.add(of(0).revocation()));
+        assert!((0..CREDENTIALS_MAX).all(|number| known.add(credential_for(number))));
+        assert!(!known.add(credential_for(CREDENTIALS_MAX)));
+        assert!(known.add(credential_for(0).revocation()));
     }
 
     proptest! {
@@ -535,7 +535,7 @@ mod tests {
         #[test]
         fn noise_is_an_error(text: String, bytes: Vec<u8>) {
             prop_assert!(text.parse::<Signer>().is_err());
-            prop_assert!(armor::write(PREFIX, bytes).parse::<Signer>().is_err());
+            prop_assert!(armor::encode(PREFIX, bytes).parse::<Signer>().is_err());
         }
     }
 }

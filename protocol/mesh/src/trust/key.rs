@@ -4,7 +4,7 @@ use core::fmt;
 
 use ed25519_dalek::{Signer, SigningKey, VerifyingKey};
 
-use crate::trust::passed_check::Check;
+use crate::trust::signature_cache::CacheKey;
 
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ pub enum SignaturePurpose {
     /// Command of a node for the log.
     Command,
     /// Command of a node, signed by an operator.
-    Order,
+    OperatorCommand,
     /// Takeover of a mesh that has lost the majority of its voters.
     Takeover,
     /// Committed entries of the log, signed by the leader.
@@ -61,7 +61,7 @@ impl SignaturePurpose {
             Self::Credential => b"baton credential v1\0",
             Self::Release => b"baton release v1\0",
             Self::Command => b"baton command v1\0",
-            Self::Order => b"baton order v1\0",
+            Self::OperatorCommand => b"baton order v1\0",
             Self::Takeover => b"baton takeover v1\0",
             Self::Batch => b"baton batch v1\0",
             Self::SharedKey => b"baton shared key v1\0",
@@ -125,14 +125,14 @@ pub fn verify(
     signature: &Signature,
 ) -> Result<(), BadSignature> {
     let message = purpose.message(bytes);
-    let check = Check::of(public, &signature.0, &message);
-    if check.was_passed() {
+    let cache_key = CacheKey::new(public, &signature.0, &message);
+    if cache_key.is_cached() {
         return Ok(());
     }
     let key = VerifyingKey::from_bytes(public).map_err(|_| BadSignature)?;
     let signature = ed25519_dalek::Signature::from_slice(&signature.0).map_err(|_| BadSignature)?;
     key.verify_strict(&message, &signature).map_err(|_| BadSignature)?;
-    check.pass();
+    cache_key.mark_valid();
     Ok(())
 }
 
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_holds_for_its_purpose_bytes_and_key_alone() {
+    fn signature_is_valid_only_for_its_purpose_bytes_and_key() {
         let key = SecretKey::from_seed([1; 32]);
         let signature = key.sign(SignaturePurpose::Grant, b"x");
         assert_eq!(verify(&key.public(), SignaturePurpose::Grant, b"x", &signature), Ok(()));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn weak_keys_and_stubs_are_refused() {
+    fn weak_keys_and_malformed_signatures_are_rejected() {
         // The neutral point as key and as R, with s = 0: a check that is not strict accepts it for any bytes.
         let mut neutral = [0; 32];
         neutral[0] = 1;
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_key_does_not_show() {
+    fn debug_output_hides_the_secret_key() {
         assert_eq!(format!("{:?}", SecretKey::from_seed([0x41; 32])), "SecretKey(..)");
     }
 }

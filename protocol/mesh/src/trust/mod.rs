@@ -14,12 +14,12 @@ mod armor;
 pub mod certificate;
 pub mod chain;
 pub mod credential;
-mod first_format;
+mod format_v1;
 pub mod key;
-mod passed_check;
 pub mod recovery;
 pub mod sealing;
+mod signature_cache;
 pub mod takeover;
 pub mod token;
 
-pub use token::founder;
+pub use token::founder_certificate;

@@ -7,7 +7,7 @@ use data_encoding::BASE32;
 use crate::trust::key::SecretKey;
 
 /// Number of letters in a group.
-const GROUP: usize = 4;
+const GROUP_LETTERS: usize = 4;
 /// Number of letters in the whole text: (32 + 3) · 8 / 5.
 const LETTERS: usize = 56;
 
@@ -15,7 +15,7 @@ const LETTERS: usize = 56;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryError {
     /// Too few or too many letters.
-    #[error("the recovery key has {0} letters, but needs {LETTERS} (14 groups of {GROUP})")]
+    #[error("the recovery key has {0} letters, but needs {LETTERS} (14 groups of {GROUP_LETTERS})")]
     Length(usize),
     /// Character that does not occur in a recovery text.
     #[error(
@@ -36,9 +36,9 @@ pub enum RecoveryError {
 pub fn to_text(key: &SecretKey) -> String {
     let seed = key.seed();
     let letters = BASE32.encode(&[seed.as_slice(), &checksum(&seed)].concat());
-    let mut text = String::with_capacity(LETTERS + LETTERS / GROUP);
+    let mut text = String::with_capacity(LETTERS + LETTERS / GROUP_LETTERS);
     for (n, letter) in letters.chars().enumerate() {
-        if n > 0 && n % GROUP == 0 {
+        if n > 0 && n % GROUP_LETTERS == 0 {
             text.push('-');
         }
         text.push(letter);
@@ -53,10 +53,10 @@ pub fn to_text(key: &SecretKey) -> String {
 /// See [`RecoveryError`].
 pub fn from_text(text: &str) -> Result<SecretKey, RecoveryError> {
     let letters: Vec<char> =
-        text.chars().filter(|c| !c.is_whitespace() && *c != '-').map(as_meant).collect();
+        text.chars().filter(|c| !c.is_whitespace() && *c != '-').map(normalize_letter).collect();
     if let Some(n) = letters.iter().position(|c| !matches!(c, 'A'..='Z' | '2'..='7')) {
         let letter = letters.get(n).copied().unwrap_or_default();
-        return Err(RecoveryError::Letter { letter, group: n / GROUP + 1 });
+        return Err(RecoveryError::Letter { letter, group: n / GROUP_LETTERS + 1 });
     }
     let letters: String = letters.into_iter().collect();
     if letters.len() != LETTERS {
@@ -70,7 +70,7 @@ pub fn from_text(text: &str) -> Result<SecretKey, RecoveryError> {
     Ok(SecretKey::from_seed(*seed))
 }
 
-fn as_meant(letter: char) -> char {
+fn normalize_letter(letter: char) -> char {
     match letter.to_ascii_uppercase() {
         '0' => 'O',
         '8' => 'B',
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_read_as_people_write_it() {
+    fn case_spacing_and_lookalike_digits_are_tolerated() {
         let key = SecretKey::from_seed([0x41; 32]);
         let text = to_text(&key);
         let sloppy = text.to_lowercase().replace('-', "  ").replace('o', "0").replace('b', "8");
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn slips_are_named() {
+    fn typing_errors_are_reported() {
         let text = to_text(&SecretKey::from_seed([0x41; 32]));
         assert_eq!(from_text(&text[1..]).unwrap_err(), RecoveryError::Length(55));
         assert_eq!(from_text("").unwrap_err(), RecoveryError::Length(0));

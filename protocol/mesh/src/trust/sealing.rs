@@ -18,9 +18,9 @@ pub const OVERHEAD_BYTES: usize = 32 + 16;
 
 /// Bytes that only the holder of one key can read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sealed(#[serde(with = "serde_bytes")] pub Vec<u8>);
+pub struct SealedBox(#[serde(with = "serde_bytes")] pub Vec<u8>);
 
-impl Sealed {
+impl SealedBox {
     /// Seals `text` to the key `public`, for one `context`. Returns `None` if that is no valid key.
     ///
     /// The protocol has no randomness that is fit for secrets. So the ephemeral key derives from the secret `entropy` and
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn only_its_key_opens_a_text_and_only_in_its_context() {
         let [key, other, entropy] = [1, 2, 3].map(|it| SecretKey::from_seed([it; 32]));
-        let sealed = Sealed::new(&key.public(), b"web", b"hunter2", &entropy).unwrap();
+        let sealed = SealedBox::new(&key.public(), b"web", b"hunter2", &entropy).unwrap();
         assert_eq!(sealed.0.len(), 7 + OVERHEAD_BYTES);
         assert_eq!(sealed.open(&key, b"web").unwrap(), b"hunter2");
         assert_eq!((sealed.open(&other, b"web"), sealed.open(&key, b"db")), (None, None));
@@ -70,7 +70,7 @@ mod tests {
             let mut changed = sealed.clone();
             changed.0[at] ^= 1;
             assert_eq!(changed.open(&key, b"web"), None);
-            assert_eq!(Sealed(sealed.0[..at].to_vec()).open(&key, b"web"), None);
+            assert_eq!(SealedBox(sealed.0[..at].to_vec()).open(&key, b"web"), None);
         }
     }
 }

@@ -6,9 +6,11 @@ use core::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::trust::armor::{self, ArmorError};
-use crate::trust::certificate::{Certificate, Grant, MemberRole, ServerRights, SignedGrant};
+use crate::trust::certificate::{
+    MemberRole, NodeCertificate, ServerRights, SignedGrant, TokenGrant,
+};
 use crate::trust::chain::{self, ChainError};
-use crate::trust::first_format;
+use crate::trust::format_v1;
 use crate::trust::key::Signature;
 use crate::trust::key::{SecretKey, SignaturePurpose};
 use baton_base::codec::{self, DecodeError};
@@ -40,7 +42,7 @@ pub enum TokenError {
     Malformed(#[from] DecodeError),
     /// Token of the first format.
     #[error("the token is from before baton migrate; make a new one with baton token")]
-    FirstFormat,
+    FormatV1,
     /// Grant that the root key of the mesh did not sign.
     #[error("the token is forged: {0}")]
     Chain(#[from] ChainError),
@@ -72,14 +74,14 @@ pub struct JoinToken {
     pub mesh: MeshId,
     /// Name of the mesh, for people.
     pub mesh_name: MeshName,
-    /// Encoded [`Grant`].
+    /// Encoded [`TokenGrant`].
     pub grant: Vec<u8>,
     /// Signature of `grant` by the root key.
     pub by_root: Signature,
     /// Key that signs the certificates of admitted nodes.
     pub secret: SecretKey,
     /// Addresses and voters of the mesh, for the joining node.
-    pub contacts: Contacts,
+    pub contacts: MeshContacts,
 }
 
 /// Addresses and voters of a mesh, as they were when the token was made.
@@ -87,7 +89,7 @@ pub struct JoinToken {
 /// Anybody who has ever had a token can show a valid certificate. So a joining node accepts the state of the mesh
 /// only from the voters that its token names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Contacts {
+pub struct MeshContacts {
     /// Addresses of the voters, as `host:port`.
     pub addresses: Vec<String>,
     /// Voters of the mesh.
@@ -105,19 +107,19 @@ pub struct KnownVoters {
 
 impl KnownVoters {
     /// Returns whether these voters are newer than the state of a node that has applied the log up to `applied`.
-    pub fn are_news(&self, applied: LogIndex) -> bool {
+    pub fn are_newer_than(&self, applied: LogIndex) -> bool {
         applied < self.as_of
     }
 
     /// Returns whether a node that has applied the log up to `applied` must believe `node` as a voter.
     pub fn vouch_for(&self, node: NodeId, applied: LogIndex) -> bool {
-        self.are_news(applied) && self.nodes.contains(&node)
+        self.are_newer_than(applied) && self.nodes.contains(&node)
     }
 }
 
 /// Conditions of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Terms {
+pub struct TokenTerms {
     /// Time after which the token admits nobody.
     pub expires: UnixTime,
     /// Maximum number of nodes that the token may admit.
@@ -135,7 +137,7 @@ struct TokenBody {
     grant: Vec<u8>,
     by_root: Signature,
     seed: [u8; 32],
-    contacts: Contacts,
+    contacts: MeshContacts,
 }
 
 impl JoinToken {
@@ -145,17 +147,17 @@ impl JoinToken {
         root: &SecretKey,
         mesh_name: MeshName,
         token_secret: [u8; 32],
-        terms: Terms,
-        mut contacts: Contacts,
+        terms: TokenTerms,
+        mut contacts: MeshContacts,
     ) -> Self {
-        let Terms { expires, uses, role, rights } = terms;
+        let TokenTerms { expires, uses, role, rights } = terms;
         contacts.voters.nodes.truncate(TOKEN_VOTERS_MAX);
         contacts.addresses.retain(|address| address.len() <= TOKEN_ADDRESS_BYTES_MAX);
         contacts.addresses.truncate(TOKEN_ADDRESSES_MAX);
         let mesh = MeshId(root.public());
         let secret = SecretKey::from_seed(token_secret);
         let token = KeyId(secret.public());
-        let grant = codec::encode(&Grant { mesh, token, expires, uses, role, rights });
+        let grant = codec::encode(&TokenGrant { mesh, token, expires, uses, role, rights });
         let by_root = root.sign(SignaturePurpose::Grant, &grant);
         Self { mesh, mesh_name, grant, by_root, secret, contacts }
     }
@@ -164,19 +166,19 @@ impl JoinToken {
     ///
     /// # Errors
     /// The token may not give this role, or is not valid.
-    pub fn certify(&self, node: NodeId, role: MemberRole) -> Result<Certificate, TokenError> {
-        let granted = self.terms()?.role;
+    pub fn certify(&self, node: NodeId, role: MemberRole) -> Result<NodeCertificate, TokenError> {
+        let granted = self.verified_grant()?.role;
         if !granted.may_admit(role) {
             return Err(TokenError::Role { granted, asked: role });
         }
-        Ok(chain::admit(&self.grant, &self.by_root, &self.secret, node, role))
+        Ok(chain::issue_certificate(&self.grant, &self.by_root, &self.secret, node, role))
     }
 
     /// Returns the grant, which says what the token allows.
     ///
     /// # Errors
     /// The root key did not sign the grant, or the secret belongs to another grant.
-    pub fn terms(&self) -> Result<Grant, TokenError> {
+    pub fn verified_grant(&self) -> Result<TokenGrant, TokenError> {
         let grant = chain::verify_grant(self.mesh, &self.grant, &self.by_root)?;
         if grant.token.0 != self.secret.public() {
             return Err(TokenError::Secret);
@@ -191,7 +193,7 @@ impl JoinToken {
 
     fn from_body(body: TokenBody) -> Result<Self, TokenError> {
         let TokenBody { mesh_name, grant, by_root, seed, contacts } = body;
-        let Contacts { voters, addresses } = &contacts;
+        let MeshContacts { voters, addresses } = &contacts;
         if !(1..=TOKEN_VOTERS_MAX).contains(&voters.nodes.len()) {
             return Err(TokenError::Voters(voters.nodes.len()));
         }
@@ -199,10 +201,10 @@ impl JoinToken {
         if addresses.len() > TOKEN_ADDRESSES_MAX || addresses.iter().any(too_long) {
             return Err(TokenError::Addresses);
         }
-        let mesh = codec::decode::<Grant>(&grant)?.mesh;
+        let mesh = codec::decode::<TokenGrant>(&grant)?.mesh;
         let secret = SecretKey::from_seed(seed);
         let token = Self { mesh, mesh_name, grant, by_root, secret, contacts };
-        token.terms()?;
+        token.verified_grant()?;
         Ok(token)
     }
 }
@@ -212,9 +214,13 @@ impl JoinToken {
 /// `token_secret` is 32 new random bytes, which must be forgotten afterwards. If they leak, they still admit
 /// nobody, because the grant has expired from the start. The founder is not affected: the leader checks the expiry
 /// only when a node asks to be admitted, and a certificate itself never expires.
-pub fn founder(root: &SecretKey, token_secret: [u8; 32], node: NodeId) -> Certificate {
+pub fn founder_certificate(
+    root: &SecretKey,
+    token_secret: [u8; 32],
+    node: NodeId,
+) -> NodeCertificate {
     let secret = SecretKey::from_seed(token_secret);
-    let grant = codec::encode(&Grant {
+    let grant = codec::encode(&TokenGrant {
         mesh: MeshId(root.public()),
         token: KeyId(secret.public()),
         expires: UnixTime(0),
@@ -223,7 +229,7 @@ pub fn founder(root: &SecretKey, token_secret: [u8; 32], node: NodeId) -> Certif
         rights: ServerRights::all(),
     });
     let by_root = root.sign(SignaturePurpose::Grant, &grant);
-    chain::admit(&grant, &by_root, &secret, node, MemberRole::Member)
+    chain::issue_certificate(&grant, &by_root, &secret, node, MemberRole::Member)
 }
 
 impl fmt::Display for JoinToken {
@@ -235,7 +241,7 @@ impl fmt::Display for JoinToken {
             seed: self.secret.seed(),
             contacts: self.contacts.clone(),
         };
-        f.write_str(&armor::write(PREFIX, codec::encode(&body)))
+        f.write_str(&armor::encode(PREFIX, codec::encode(&body)))
     }
 }
 
@@ -244,13 +250,13 @@ impl FromStr for JoinToken {
 
     /// Parses the text of a token. Surrounding white space is ignored.
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let body = armor::read(PREFIX, text, TEXT_BYTES_MAX).map_err(|error| match error {
+        let body = armor::decode(PREFIX, text, TEXT_BYTES_MAX).map_err(|error| match error {
             ArmorError::Prefix => TokenError::Prefix,
             ArmorError::Damaged => TokenError::Checksum,
         })?;
         let read = codec::decode(&body);
-        Self::from_body(read.map_err(|error| match first_format::is_token(&body) {
-            true => TokenError::FirstFormat,
+        Self::from_body(read.map_err(|error| match format_v1::is_token(&body) {
+            true => TokenError::FormatV1,
             false => error.into(),
         })?)
     }
@@ -265,9 +271,13 @@ mod tests {
     fn token(role: MemberRole) -> JoinToken {
         let root = SecretKey::from_seed([1; 32]);
         let addresses = vec!["10.0.0.1:7400".into(), "web-1.example:7400".into()];
-        let contacts = Contacts { voters: voters(1), addresses };
-        let terms =
-            Terms { expires: UnixTime(1_800_000_000), uses: 3, role, rights: ServerRights::all() };
+        let contacts = MeshContacts { voters: voters(1), addresses };
+        let terms = TokenTerms {
+            expires: UnixTime(1_800_000_000),
+            uses: 3,
+            role,
+            rights: ServerRights::all(),
+        };
         JoinToken::issue(&root, "prod".parse().unwrap(), [2; 32], terms, contacts)
     }
 
@@ -276,7 +286,7 @@ mod tests {
     }
 
     fn text_of(body: &TokenBody) -> String {
-        armor::write(PREFIX, codec::encode(body))
+        armor::encode(PREFIX, codec::encode(body))
     }
 
     fn body() -> TokenBody {
@@ -291,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_comes_back_from_its_text_and_admits() {
+    fn token_round_trips_through_text_and_admits_a_node() {
         let read: JoinToken = format!("  {}\n", token(MemberRole::Member)).parse().unwrap();
         assert_eq!(read.mesh_name.as_str(), "prod");
         assert_eq!(read.contacts, token(MemberRole::Member).contacts);
@@ -302,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_token_makes_no_member() {
+    fn witness_token_cannot_admit_a_member() {
         let error =
             token(MemberRole::Witness).certify(NodeId([3; 32]), MemberRole::Member).unwrap_err();
         assert_eq!(
@@ -319,18 +329,18 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_that_somebody_bettered_is_refused() {
-        let mut grant: Grant = codec::decode(&body().grant).unwrap();
+    fn tampered_grant_is_rejected() {
+        let mut grant: TokenGrant = codec::decode(&body().grant).unwrap();
         grant.uses = 1_000;
-        let bettered = text_of(&TokenBody { grant: codec::encode(&grant), ..body() });
+        let tampered = text_of(&TokenBody { grant: codec::encode(&grant), ..body() });
         let forged = TokenError::Chain(ChainError::ForgedGrant);
-        assert_eq!(bettered.parse::<JoinToken>().unwrap_err(), forged);
+        assert_eq!(tampered.parse::<JoinToken>().unwrap_err(), forged);
     }
 
     #[test]
-    fn voters_and_addresses_have_a_bound_both_ways() {
+    fn voters_and_addresses_are_limited_when_issuing_and_parsing() {
         let error = |count: usize, addresses: Vec<String>| {
-            let contacts = Contacts { voters: voters(count), addresses };
+            let contacts = MeshContacts { voters: voters(count), addresses };
             text_of(&TokenBody { contacts, ..body() }).parse::<JoinToken>().unwrap_err()
         };
         assert_eq!(error(1, vec!["a:1".into(); 17]), TokenError::Addresses);
@@ -339,20 +349,20 @@ mod tests {
         assert_eq!(error(11, Vec::new()), TokenError::Voters(11));
         let root = SecretKey::from_seed([1; 32]);
         let name = "x".repeat(64).parse().unwrap();
-        let terms = Terms {
+        let terms = TokenTerms {
             expires: UnixTime(u64::MAX),
             uses: u32::MAX,
             role: MemberRole::Member,
             rights: ServerRights::all(),
         };
-        let contacts = Contacts { voters: voters(40), addresses: vec!["a".repeat(260); 40] };
+        let contacts = MeshContacts { voters: voters(40), addresses: vec!["a".repeat(260); 40] };
         let full = JoinToken::issue(&root, name, [2; 32], terms, contacts);
         let read: JoinToken = full.to_string().parse().unwrap();
         assert_eq!((read.contacts.voters.nodes.len(), read.contacts.addresses.len()), (10, 16));
     }
 
     #[test]
-    fn other_text_and_cut_text_say_so() {
+    fn wrong_prefix_and_truncated_text_get_specific_errors() {
         let text = token(MemberRole::Member).to_string();
         assert_eq!("hello".parse::<JoinToken>().unwrap_err(), TokenError::Prefix);
         assert_eq!("btn1.".parse::<JoinToken>().unwrap_err(), TokenError::Checksum);
@@ -361,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn its_secret_does_not_show_in_a_log() {
+    fn debug_output_hides_the_token_secret() {
         let shown = format!("{:?}", token(MemberRole::Member));
         assert!(shown.contains("SecretKey(..)"));
     }
@@ -371,14 +381,14 @@ mod tests {
         let golden = include_str!("../../../golden/trust-token.txt");
         assert_eq!(token(MemberRole::Member).to_string(), golden.trim());
         let read: JoinToken = golden.parse().unwrap();
-        assert_eq!(read.terms(), token(MemberRole::Member).terms());
+        assert_eq!(read.verified_grant(), token(MemberRole::Member).verified_grant());
     }
 
     #[test]
     fn the_founders_grant_lets_nobody_else_in() {
-        let cert = founder(&SecretKey::from_seed([1; 32]), [2; 32], NodeId([3; 32]));
+        let cert = founder_certificate(&SecretKey::from_seed([1; 32]), [2; 32], NodeId([3; 32]));
         let mesh = MeshId(SecretKey::from_seed([1; 32]).public());
-        assert!(chain::verify(mesh, &cert).unwrap().expired_at(UnixTime(1)));
+        assert!(chain::verify(mesh, &cert).unwrap().is_expired_at(UnixTime(1)));
     }
 
     proptest! {
@@ -393,7 +403,7 @@ mod tests {
         #[test]
         fn noise_is_an_error(text: String, bytes: Vec<u8>) {
             prop_assert!(text.parse::<JoinToken>().is_err());
-            prop_assert!(armor::write(PREFIX, bytes).parse::<JoinToken>().is_err());
+            prop_assert!(armor::encode(PREFIX, bytes).parse::<JoinToken>().is_err());
         }
     }
 }

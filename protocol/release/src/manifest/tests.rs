@@ -12,7 +12,7 @@ fn dir(path: &str) -> ManifestEntry<String> {
 }
 
 fn file(path: &str, bytes: &[u8]) -> ManifestEntry<String> {
-    let chunks: Vec<_> = Params::SMALL.cut(bytes).map(ChunkRef::of).collect();
+    let chunks: Vec<_> = ChunkParams::SMALL.cut(bytes).map(ChunkRef::from_bytes).collect();
     ManifestEntry {
         path: path.into(),
         kind: EntryKind::File { mode: 0o644, size: bytes.len() as u64, chunks },
@@ -25,7 +25,7 @@ fn link(path: &str, target: &str) -> ManifestEntry<String> {
 
 fn verify(entries: Vec<ManifestEntry<String>>) -> Result<Manifest, ManifestError> {
     let frame = codec::encode(&Unverified {
-        params: Params::SMALL,
+        params: ChunkParams::SMALL,
         service: None,
         entries,
         needs_case: false,
@@ -73,13 +73,17 @@ fn sample() -> Manifest {
         dir("bin"),
         ManifestEntry {
             path: "bin/web".into(),
-            kind: EntryKind::File { mode: 0o755, size: 3, chunks: vec![ChunkRef::of(b"elf")] },
+            kind: EntryKind::File {
+                mode: 0o755,
+                size: 3,
+                chunks: vec![ChunkRef::from_bytes(b"elf")],
+            },
         },
         dir("empty"),
         file("empty-file", b""),
         link("latest", "bin/web"),
     ];
-    Unverified { params: Params::SMALL, service: Some(service), entries, needs_case: false }
+    Unverified { params: ChunkParams::SMALL, service: Some(service), entries, needs_case: false }
         .verify()
         .unwrap()
 }
@@ -198,7 +202,7 @@ fn sizes_must_add_up() {
             kind: EntryKind::File { mode: 0o644, size, chunks },
         }])
     };
-    let chunk = ChunkRef::of(b"abc");
+    let chunk = ChunkRef::from_bytes(b"abc");
     assert!(with(6, vec![chunk, chunk]).is_ok());
     assert!(matches!(with(7, vec![chunk, chunk]), Err(ManifestError::Size { .. })));
     assert!(matches!(with(1, vec![]), Err(ManifestError::Size { .. })));
@@ -254,8 +258,8 @@ fn links_without_end_are_refused() {
 #[test]
 fn a_chunk_is_listed_once_where_it_first_occurs() {
     let manifest = verify(vec![file("a", b"1"), file("b", b"2"), file("c", b"1")]).unwrap();
-    assert_eq!(manifest.unique_chunks(), [ChunkRef::of(b"1"), ChunkRef::of(b"2")]);
-    assert_eq!(manifest.chunk_indexes().get(&ChunkRef::of(b"2").hash), Some(&1));
+    assert_eq!(manifest.unique_chunks(), [ChunkRef::from_bytes(b"1"), ChunkRef::from_bytes(b"2")]);
+    assert_eq!(manifest.chunk_indexes().get(&ChunkRef::from_bytes(b"2").hash), Some(&1));
 }
 
 #[test]
@@ -307,9 +311,10 @@ fn names_that_differ_only_in_case_need_the_fourth_level() {
             path: it.parse().unwrap(),
             kind: EntryKind::Dir { mode: 0o755 },
         });
-        let frame = codec::encode(&Manifest::new(Params::SMALL, None, entries.into()).unwrap());
+        let frame =
+            codec::encode(&Manifest::new(ChunkParams::SMALL, None, entries.into()).unwrap());
         assert_eq!(Manifest::decode(&frame).unwrap().entries().len(), 2);
-        baton_base::level::Level::of_frame(&frame)
+        baton_base::level::Level::for_frame(&frame)
     };
     assert!(
         level(["2621A", "2621a"]) == baton_base::level::Level::FOURTH

@@ -28,7 +28,7 @@ pub fn verify(
     let is_sound = (1..=CHUNKS_MAX).contains(&portion.chunks.len())
         && portion.chunks.iter().all(|it| (1..=CHUNK_BYTES_MAX).contains(&(it.len as usize)))
         && portion.offset.checked_add(portion.cost()).is_some();
-    (is_sound && !publisher.expired_at(now)).then_some(portion)
+    (is_sound && !publisher.is_expired_at(now)).then_some(portion)
 }
 
 /// Returns the signed form of a portion.
@@ -49,13 +49,13 @@ mod tests {
     fn only_a_valid_key_for_the_service_can_offer_a_portion() {
         let [root, other, key] = [1, 2, 3].map(|it| SecretKey::from_seed([it; 32]));
         let signer = |root, rights, expires| {
-            Signer::appoint(root, key.clone(), "ci".parse().unwrap(), rights, expires)
+            Signer::issue(root, key.clone(), "ci".parse().unwrap(), rights, expires)
         };
         let read = |it: &SignedPortion| {
             verify(it, MeshId(root.public()), &KnownCredentials::default(), UnixTime(100))
         };
         let (seed, service, chunks) =
-            (NodeId([1; 32]), "web".parse().unwrap(), vec![ChunkRef::of(b"a")]);
+            (NodeId([1; 32]), "web".parse().unwrap(), vec![ChunkRef::from_bytes(b"a")]);
         let portion = Portion { seed, service, base: None, file: 1, offset: 0, chunks };
         let good = signer(&root, Rights::all(), None);
         let signed = sign(&good, &portion);
@@ -64,7 +64,7 @@ mod tests {
         let as_release = good.sign_frame(signed.bytes.clone()).signatures.remove(0);
         for refused in [
             sign(&signer(&other, Rights::all(), None), &portion),
-            sign(&signer(&root, Rights::orders(Scope::All), None), &portion),
+            sign(&signer(&root, Rights::for_commands(Scope::All), None), &portion),
             sign(&signer(&root, Rights::all(), Some(UnixTime(50))), &portion),
             sign(&good, &Portion { offset: u64::MAX, ..portion.clone() }),
             sign(&good, &Portion { chunks: Vec::new(), ..portion.clone() }),

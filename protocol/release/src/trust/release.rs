@@ -86,7 +86,7 @@ impl TrustedRelease {
     /// # Errors
     /// The key has expired, or the release comes from the future.
     pub fn check_time(&self, now: UnixTime) -> Result<(), ReleaseError> {
-        if self.publisher.expired_at(now) {
+        if self.publisher.is_expired_at(now) {
             return Err(ReleaseError::Expired(self.publisher.name.clone()));
         }
         if self.header.is_from_future(now) {
@@ -198,7 +198,7 @@ mod tests {
 
     fn signer_of(root: &SecretKey, n: u8, services: Scope<ServiceName>) -> Signer {
         let (key, name) = (SecretKey::from_seed([n; 32]), format!("key{n}").parse().unwrap());
-        Signer::appoint(root, key, name, Rights::releases(services), None)
+        Signer::issue(root, key, name, Rights::for_releases(services), None)
     }
 
     fn publisher(n: u8) -> Signer {

@@ -14,7 +14,7 @@ use baton_base::backoff::Backoff;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 
 /// Time for which the wanted list must stay the same, so that servers which come together cost one reload.
 const CALM_FOR: Duration = Duration::from_secs(2);
@@ -33,9 +33,9 @@ pub struct Applicant {
     /// Name of the member.
     pub name: NodeName,
     /// Addresses that the member has announced.
-    pub announced: Vec<Address>,
+    pub announced: Vec<NodeAddress>,
     /// The one of them that the list is to have. At first, that is the one which it has, or else the first.
-    pub address: Option<Address>,
+    pub address: Option<NodeAddress>,
     /// Ports that the member has announced.
     pub ports: Ports,
     /// Whether an operator or a token has named this group for the member.

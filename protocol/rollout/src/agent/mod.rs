@@ -56,7 +56,7 @@ use crate::slot::InstanceName;
 use baton_base::assertion;
 use baton_base::codec;
 use baton_base::collect::CollectTree as _;
-use baton_base::disk::{Batch, Key, Token};
+use baton_base::disk::{DiskKey, WriteBatch, WriteToken};
 use baton_base::id::{
     GateName, GroupName, Incarnation, MeshId, Nonce, PermitId, ReleaseId, Round, ServiceName,
 };
@@ -65,7 +65,7 @@ use baton_base::machine::Machine;
 use baton_base::rng::Rng;
 use baton_base::time::{Instant, earliest};
 use baton_mesh::signed_header::SignedHeader;
-use baton_mesh::swarm::{ObjectId, Want};
+use baton_mesh::swarm::{ObjectId, WantedObject};
 use baton_release::header::ReadHeader as _;
 
 use balancer::{BalancerReading, BalancerStatus, TrafficUpdate};
@@ -153,14 +153,14 @@ pub enum Input {
     /// The leader rejected a proposal.
     NotTaken,
     /// A batch is on disk.
-    Persisted(Token),
+    Persisted(WriteToken),
 }
 
 /// Outputs of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Batch to write to disk. Answered by `Persisted`.
-    Persist(Batch),
+    Persist(WriteBatch),
     /// Action for the runtime.
     Service(InstanceName, ServiceAction),
     /// Action for a task. Answered by `TaskEnded`.
@@ -178,7 +178,7 @@ pub enum Output {
     /// Command for the store.
     Store(StoreCommand),
     /// Object for the swarm to fetch or serve.
-    Want(Want),
+    Want(WantedObject),
     /// Release for the swarm to drop.
     Unwant(ReleaseId),
     /// Release to announce to the mesh.
@@ -230,8 +230,8 @@ pub struct Agent {
     round: Round,
     last_report: Option<Report>,
     /// Owners of journals that are not on disk yet.
-    writes: BTreeMap<Token, JournalOwner>,
-    next_token: Token,
+    writes: BTreeMap<WriteToken, JournalOwner>,
+    next_token: WriteToken,
     rng: Rng,
     outputs: VecDeque<Output>,
 }
@@ -291,7 +291,7 @@ impl Agent {
             round: Round::default(),
             last_report: None,
             writes: BTreeMap::new(),
-            next_token: Token::default(),
+            next_token: WriteToken::default(),
             rng,
             outputs: VecDeque::new(),
         }
@@ -423,7 +423,10 @@ impl Agent {
                 HolderOutput::Persist(permit) => {
                     let token = self.token(JournalOwner::Maintenance);
                     let value = Some(codec::encode(&permit).into());
-                    Output::Persist(Batch { token, writes: vec![(Key::Maintenance, value)] })
+                    Output::Persist(WriteBatch {
+                        token,
+                        writes: vec![(DiskKey::Maintenance, value)],
+                    })
                 }
                 HolderOutput::Propose(command) => Output::Propose(command),
             };
@@ -471,8 +474,8 @@ impl Agent {
     }
 
     /// Returns the token of a journal's next write.
-    fn token(&mut self, owner: JournalOwner) -> Token {
-        self.next_token = Token(self.next_token.0 + 1);
+    fn token(&mut self, owner: JournalOwner) -> WriteToken {
+        self.next_token = WriteToken(self.next_token.0 + 1);
         self.writes.insert(self.next_token, owner);
         self.next_token
     }
@@ -539,9 +542,9 @@ impl Agent {
             return self.removed.cleared(now, name);
         }
         self.journals.remove(&name);
-        let writes = vec![(Key::Journal(name.clone()), None)];
+        let writes = vec![(DiskKey::Journal(name.clone()), None)];
         let token = self.token(JournalOwner::RemovedGroup(name));
-        self.outputs.push_back(Output::Persist(Batch { token, writes }));
+        self.outputs.push_back(Output::Persist(WriteBatch { token, writes }));
     }
 
     fn add_controller(
@@ -598,9 +601,9 @@ impl Agent {
                 ControllerOutput::Persist(journal) => {
                     self.journals.insert(name.clone(), journal);
                     let token = self.token(JournalOwner::Service(name.clone()));
-                    let key = Key::Journal(name.clone());
+                    let key = DiskKey::Journal(name.clone());
                     let writes = vec![(key, Some(codec::encode(&journal).into()))];
-                    Output::Persist(Batch { token, writes })
+                    Output::Persist(WriteBatch { token, writes })
                 }
                 ControllerOutput::Service(slot, action) => Output::Service(slot.of(name), action),
                 ControllerOutput::Propose(command) => Output::Propose(command),
@@ -892,7 +895,7 @@ impl Machine for Agent {
 
     fn check(&self) {
         for (name, controller) in &self.controllers {
-            assertion::holds(!self.unassigned.contains_key(name), || {
+            assertion::invariant(!self.unassigned.contains_key(name), || {
                 format!("the process of {name} has two states")
             });
             controller.check();

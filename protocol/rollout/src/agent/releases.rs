@@ -16,7 +16,7 @@ use baton_base::text;
 use baton_base::time::{Instant, earliest};
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
-use baton_mesh::swarm::{Bitmap, ObjectId, Part, Want};
+use baton_mesh::swarm::{Bitmap, ObjectId, ReleasePart, WantedObject};
 use baton_mesh::trust::credential::KnownCredentials;
 use baton_release::header::Header;
 use baton_release::portion::{PortionCommand, PortionEvent};
@@ -175,7 +175,7 @@ pub enum ReleaseOutput {
     /// Command for the store.
     Store(StoreCommand),
     /// Object for the swarm to fetch or serve.
-    Want(Want),
+    Want(WantedObject),
     /// Release for the swarm to drop.
     Unwant(ReleaseId),
     /// Release that was staged, or no longer is.
@@ -287,23 +287,23 @@ impl ReleaseManager {
         let have = Bitmap::empty(count(&chunks));
         let header = local.signed.clone();
         self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Begin { header }));
-        self.want(id, Part::Manifest, chunks, have, false);
+        self.want(id, ReleasePart::Manifest, chunks, have, false);
     }
 
     fn want(
         &mut self,
         release: ReleaseId,
-        part: Part,
+        part: ReleasePart,
         chunks: Arc<[ChunkRef]>,
         have: Bitmap,
         origin: bool,
     ) {
         let priority = match part {
-            Part::Manifest => MANIFEST_PRIORITY,
-            Part::Content => 0,
+            ReleasePart::Manifest => MANIFEST_PRIORITY,
+            ReleasePart::Content => 0,
         };
         let object = ObjectId { release, part };
-        let want = Want { object, chunks, have, origin, priority };
+        let want = WantedObject { object, chunks, have, origin, priority };
         self.outputs.push_back(ReleaseOutput::Want(want));
     }
 
@@ -312,11 +312,11 @@ impl ReleaseManager {
         let Some(local) = self.releases.get_mut(&object.release) else { return };
         let release = object.release;
         let command = match (&local.step, object.part) {
-            (StagingStep::FetchingManifest, Part::Manifest) => {
+            (StagingStep::FetchingManifest, ReleasePart::Manifest) => {
                 local.step = StagingStep::Preparing;
                 StoreCommand::Prepare { release }
             }
-            (StagingStep::FetchingContent, Part::Content) => {
+            (StagingStep::FetchingContent, ReleasePart::Content) => {
                 local.step = StagingStep::Sealing;
                 StoreCommand::Seal { release }
             }
@@ -347,7 +347,7 @@ impl ReleaseManager {
                 let chunks = Arc::clone(&contents.chunks);
                 local.contents = Some(contents);
                 (local.step, local.failure) = (StagingStep::FetchingContent, None);
-                self.want(release, Part::Content, chunks, have, false);
+                self.want(release, ReleasePart::Content, chunks, have, false);
             }
             StoreEvent::Sealed { release } => {
                 let Some(local) = self.releases.get_mut(&release) else { return };
@@ -408,8 +408,8 @@ impl ReleaseManager {
         let id = signed.id();
         let Some(header) = self.verify(signed) else { return false };
         let parts = [
-            (Part::Manifest, header.manifest.clone().into()),
-            (Part::Content, Arc::clone(&contents.chunks)),
+            (ReleasePart::Manifest, header.manifest.clone().into()),
+            (ReleasePart::Content, Arc::clone(&contents.chunks)),
         ];
         let local = LocalRelease {
             signed: signed.clone(),

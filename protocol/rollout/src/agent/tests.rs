@@ -97,7 +97,7 @@ fn upgrade() -> SignedHeader {
         version: "v2".parse().expect("a version"),
         sequence: Sequence(2),
         expires: None,
-        manifest: vec![ChunkRef::of(b"manifest")],
+        manifest: vec![ChunkRef::from_bytes(b"manifest")],
         size_bytes: 1,
         files: 1,
         ready_path: None,

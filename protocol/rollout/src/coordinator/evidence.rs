@@ -15,7 +15,7 @@ use crate::fleet::roster::Member;
 use crate::monitor::observer::Silence;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, NodeId, ReleaseId, Round, Term};
-use baton_base::limits::{EVIDENCE_AGE_MAX, REASON_BYTES_MAX};
+use baton_base::limits::{HEALTH_REPORT_AGE_MAX, REASON_BYTES_MAX};
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 use baton_base::time::Instant;
@@ -101,7 +101,7 @@ impl Evidence {
         } else {
             // The old report counted as missing after a long silence, so any report changes the evidence.
             let news = self.reports.get(&node).is_none_or(|(at, last)| {
-                asked_at.since(*at) > EVIDENCE_AGE_MAX || !last.says_the_same(&report)
+                asked_at.since(*at) > HEALTH_REPORT_AGE_MAX || !last.says_the_same(&report)
             });
             if !report.balancers.is_empty() {
                 let before = self.read_at.remove(&node).unwrap_or_default();
@@ -141,7 +141,7 @@ impl Evidence {
 
     /// Whether the members have had time to answer this leader.
     pub fn has_listened(&self, now: Instant) -> bool {
-        self.asked.front().is_some_and(|(_, first)| now.since(*first) > EVIDENCE_AGE_MAX)
+        self.asked.front().is_some_and(|(_, first)| now.since(*first) > HEALTH_REPORT_AGE_MAX)
     }
 
     /// Returns the members that have `release` staged, by the last report of each.
@@ -347,6 +347,7 @@ fn is_fresh<'a>(
 ) -> Option<&'a Report> {
     // The age counts from the question. A report may have waited in a queue for longer than it was on its way. One of
     // another incarnation says nothing about the service, which may have stopped with the old daemon.
-    let young = now.since(*asked_at) <= EVIDENCE_AGE_MAX || mutant::active(Mutant::OldEvidence);
+    let young =
+        now.since(*asked_at) <= HEALTH_REPORT_AGE_MAX || mutant::active(Mutant::OldEvidence);
     (young && report.incarnation == member.incarnation).then_some(report)
 }

@@ -13,7 +13,7 @@ use crate::fleet::group::Group;
 use crate::fleet::job::{Job, JobCommand, LATE_MAX, Missed, OpenRun, RunDecision, RunId};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
-use baton_base::limits::JOB_STOP_WITHIN;
+use baton_base::limits::JOB_STOP_TIMEOUT;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::{Instant, UnixTime};
 
@@ -105,7 +105,7 @@ impl Scheduler {
             RunDecision::GiveUp(format!("{} was removed from the mesh", server()))
         } else {
             // A silent server may still run the job, until its own timer kills it.
-            let longest = [ECHO_MAX, START_WITHIN, JOB_STOP_WITHIN];
+            let longest = [ECHO_MAX, START_WITHIN, JOB_STOP_TIMEOUT];
             let longest = longest.into_iter().fold(run.timeout, Duration::saturating_add);
             let is_over = waited > longest || mutant::active(Mutant::JobBesideItself);
             (is_over && look.is_silent(run.node)).then_some(())?;

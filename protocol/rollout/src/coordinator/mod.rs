@@ -54,9 +54,9 @@ use voters::{VoterManager, VoterStep};
 const ASK_EVERY: Duration = Duration::from_millis(1000);
 
 /// Pause between two questions while no decision is pending. An idle leader of 20 nodes then used 0.83 % of a core
-/// instead of 0.97 %. The last answers are still fresh when a rollout begins ([`EVIDENCE_AGE_MAX`]).
+/// instead of 0.97 %. The last answers are still fresh when a rollout begins ([`HEALTH_REPORT_AGE_MAX`]).
 ///
-/// [`EVIDENCE_AGE_MAX`]: baton_base::limits::EVIDENCE_AGE_MAX
+/// [`HEALTH_REPORT_AGE_MAX`]: baton_base::limits::EVIDENCE_AGE_MAX
 const ASK_IDLE_EVERY: Duration = Duration::from_millis(2000);
 
 /// Pause before a further question when a holder has taken a step, and the same for each member, if that is longer. A holder believes

@@ -149,7 +149,7 @@ impl VoterManager {
         if staying.is_empty() || !staying.len().is_multiple_of(2) {
             return None;
         }
-        let leads = |voter: &VoterId| self.progress.get(voter).is_some_and(|it| it.leads);
+        let leads = |voter: &VoterId| self.progress.get(voter).is_some_and(|it| it.is_leader);
         let followers = staying.into_iter().filter(|voter| !leads(voter));
         let away = fleet.voters_in_maintenance();
         let is_away = |voter: &VoterId| voters.get(voter).is_some_and(|node| away.contains(node));
@@ -268,7 +268,7 @@ mod tests {
         let progress = |number: u8| ReplicationProgress {
             matched,
             recently_active: active.contains(&number),
-            leads: number == 1,
+            is_leader: number == 1,
         };
         let mut voters = VoterManager::new(Instant::ZERO);
         let all = (1..=count).map(|number| (VoterId(number.into()), progress(number)));

@@ -27,8 +27,8 @@ use baton_base::id::{
 };
 use baton_base::time::UnixTime;
 use baton_mesh::consensus::VoterSet;
-use baton_mesh::membership::Address;
-use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::membership::NodeAddress;
+use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::credential::{Scope, Signer};
 use baton_mesh::trust::token::{KnownVoters, TOKEN_VOTERS_MAX};
 use baton_release::first_format::FirstHeader;
@@ -114,9 +114,9 @@ struct FirstMember(
     NodeName,
     MemberRole,
     Option<ZoneName>,
-    Vec<Address>,
+    Vec<NodeAddress>,
     Incarnation,
-    Certificate,
+    NodeCertificate,
     Option<VoterId>,
 );
 

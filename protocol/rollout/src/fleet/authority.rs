@@ -274,7 +274,7 @@ impl Fleet {
         if operator.is_revoked() {
             return Err(Refusal::RevokedOperator(operator.name.clone()));
         }
-        if operator.expired_at(now) {
+        if operator.is_expired_at(now) {
             return Err(Refusal::ExpiredOperator(operator.name.clone()));
         }
         if !operator.rights.groups.covers(group) {
@@ -301,11 +301,11 @@ mod tests {
     /// Returns an operator for these groups, whose key expires at 100.
     fn operator(groups: Scope<GroupName>) -> Signer {
         let (root, _) = test_signer();
-        appoint(&root, Rights::orders(groups))
+        appoint(&root, Rights::for_commands(groups))
     }
 
     fn appoint(root: &SecretKey, rights: Rights) -> Signer {
-        Signer::appoint(root, key(90), "bob".parse().unwrap(), rights, Some(UnixTime(100)))
+        Signer::issue(root, key(90), "bob".parse().unwrap(), rights, Some(UnixTime(100)))
     }
 
     fn only(group: &str) -> Scope<GroupName> {
@@ -448,7 +448,7 @@ mod tests {
         let refused = mesh.give(2, Some(&all), order.clone());
         assert_eq!(refused, Err(Refusal::RevokedOperator("bob".parse().unwrap())));
         let (foreign, ann) = (MeshId(key(77).public()), "ann".parse().unwrap());
-        let foreigner = Signer::appoint(&key(77), key(78), ann, Rights::all(), None);
+        let foreigner = Signer::issue(&key(77), key(78), ann, Rights::all(), None);
         assert!(matches!(
             mesh.give(2, Some(&foreigner), order.clone()),
             Err(Refusal::Malformed(_))

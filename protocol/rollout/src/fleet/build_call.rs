@@ -119,7 +119,7 @@ impl Fleet {
         if now.0.abs_diff(call.at.0) > VALID_FOR {
             return Err(BuildRefusal::Stale);
         }
-        if key.is_revoked() || key.expired_at(now) {
+        if key.is_revoked() || key.is_expired_at(now) {
             return Err(BuildRefusal::Invalid(key.name.clone()));
         }
         // An operator who also releases sets the variables, and runs any program with them.
@@ -149,7 +149,7 @@ mod tests {
     fn only_a_valid_key_with_the_right_builds_and_only_what_it_has_signed() {
         let (mut mesh, root) = (Mesh::new(3, "1"), test_signer().0);
         let group = mesh.group.clone();
-        let appoint = |rights| Signer::appoint(&root, key(90), "ci".parse().unwrap(), rights, None);
+        let appoint = |rights| Signer::issue(&root, key(90), "ci".parse().unwrap(), rights, None);
         let call = |rights| {
             BuildCall::sign(&appoint(rights), UnixTime(1), node(2), group.clone(), vec![1])
         };
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!([&valid, &call(Rights::all())].map(|call| check(&mesh, call)), [Ok(()), Ok(())]);
         for wrong in [
             call(old.clone()),
-            call(Rights::orders(Scope::All)),
+            call(Rights::for_commands(Scope::All)),
             call(Rights {
                 deployments: Scope::Only(["other".parse().unwrap()].into()),
                 ..new.clone()

@@ -29,9 +29,9 @@ use baton_base::id::{
     NodeId, NodeName, Nonce, PermitId, ReleaseId, RevisionId, RolloutId, TaskName, ZoneName,
 };
 use baton_base::level::Level;
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 use baton_mesh::signed_header::SignedHeader;
-use baton_mesh::trust::certificate::{Certificate, ServerRights, SignedGrant};
+use baton_mesh::trust::certificate::{NodeCertificate, ServerRights, SignedGrant};
 use baton_mesh::trust::credential::SignedCredential;
 use baton_mesh::trust::takeover::SignedTakeover;
 
@@ -55,7 +55,7 @@ pub enum Command {
     /// Updates the addresses and the zone of the member that asks.
     Describe {
         /// Addresses for other nodes.
-        addresses: Vec<Address>,
+        addresses: Vec<NodeAddress>,
         /// Incarnation of the member. An earlier one may have had other addresses.
         incarnation: Incarnation,
         /// Zone of the member, if that has changed.
@@ -373,13 +373,13 @@ impl Command {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
     /// Proof that a token admits the node.
-    pub certificate: Certificate,
+    pub certificate: NodeCertificate,
     /// Requested name.
     pub name: NodeName,
     /// Failure domain of the node.
     pub zone: Option<ZoneName>,
     /// Addresses for other nodes.
-    pub addresses: Vec<Address>,
+    pub addresses: Vec<NodeAddress>,
     /// Current incarnation.
     pub incarnation: Incarnation,
 }

@@ -90,7 +90,8 @@ impl Fleet {
         });
         fleet.sign_anew(signer, confirmed);
         // Other keys have no power anyway, and must not use up the room for new ones.
-        let publishers = fleet.releases.values().filter_map(|it| self.credentials.of(it.publisher));
+        let publishers =
+            fleet.releases.values().filter_map(|it| self.credentials.get(it.publisher));
         for revoked in publishers.map(|credential| credential.revocation()).collect::<Vec<_>>() {
             fleet.credentials.add(revoked);
         }

@@ -6,7 +6,7 @@ use crate::fleet::Fleet;
 use crate::fleet::event::{Event, Refusal};
 use baton_base::id::KeyId;
 use baton_base::time::UnixTime;
-use baton_mesh::trust::certificate::{Grant, SignedGrant};
+use baton_mesh::trust::certificate::{SignedGrant, TokenGrant};
 
 /// Maximum number of tokens that the mesh remembers. Expired ones make room for new ones.
 const TOKENS_MAX: usize = 1_000;
@@ -15,7 +15,7 @@ const TOKENS_MAX: usize = 1_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownToken {
     /// Conditions of the token.
-    pub grant: Grant,
+    pub grant: TokenGrant,
     /// Number of nodes admitted with the token.
     pub admitted: u32,
     /// Whether the token admits nobody any more, by order of a person.
@@ -28,7 +28,7 @@ impl KnownToken {
         if self.is_withdrawn {
             return Some(Refusal::TokenWithdrawn);
         }
-        if self.grant.expired_at(now) {
+        if self.grant.is_expired_at(now) {
             return Some(Refusal::TokenExpired);
         }
         (self.admitted >= self.grant.uses).then_some(Refusal::TokenUsedUp(self.grant.uses))
@@ -66,11 +66,11 @@ impl Fleet {
     /// Returns the token of a grant, after adding it if it is new.
     pub(super) fn known_token(
         &mut self,
-        grant: &Grant,
+        grant: &TokenGrant,
         now: UnixTime,
     ) -> Result<&mut KnownToken, Refusal> {
         if !self.tokens.contains_key(&grant.token) && self.tokens.len() >= TOKENS_MAX {
-            self.tokens.retain(|_, known| !known.grant.expired_at(now));
+            self.tokens.retain(|_, known| !known.grant.is_expired_at(now));
             if self.tokens.len() >= TOKENS_MAX {
                 let text = format!("the mesh has {TOKENS_MAX} join tokens that have not expired");
                 return Err(Refusal::Limit(text));
@@ -156,8 +156,8 @@ mod tests {
         let grant = |number: usize, expires| {
             let mut token = KeyId([0; 32]);
             token.0[..8].copy_from_slice(&number.to_le_bytes());
-            let grant = new_token(1, 1, ServerRights::all()).terms().unwrap();
-            Grant { token, expires: UnixTime(expires), ..grant }
+            let grant = new_token(1, 1, ServerRights::all()).verified_grant().unwrap();
+            TokenGrant { token, expires: UnixTime(expires), ..grant }
         };
         for number in 0..TOKENS_MAX {
             let expires = if number < 10 { 5 } else { 100 };

@@ -197,7 +197,8 @@ impl Fleet {
             group.maintenance_limit()?;
         }
         let id = MaintenanceId(index);
-        let kind = (codec::readable() >= Level::THIRD).then(|| MaintenanceKind::of(kind, work));
+        let kind =
+            (codec::readable_level() >= Level::THIRD).then(|| MaintenanceKind::of(kind, work));
         let (work, person) = (work.to_owned(), person.to_owned());
         let (state, ill_in) = (WorkState::Open, BTreeSet::new());
         self.waiting.insert(node, Maintenance { id, work, person, state, ends_boot, ill_in, kind });

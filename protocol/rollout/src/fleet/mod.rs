@@ -163,8 +163,10 @@ impl Fleet {
                 applied(None, Err(Refusal::Malformed(text)))
             }
             CommittedEntry::Command(bytes) => {
-                let level = self.level.max(Level::of_frame(bytes));
-                let verified = match codec::as_of(level, || VerifiedCommand::read(bytes)) {
+                let level = self.level.max(Level::for_frame(bytes));
+                let verified = match codec::with_readable_level(level, || {
+                    VerifiedCommand::read(bytes)
+                }) {
                     Ok(verified) => verified,
                     Err(error) => return applied(None, Err(Refusal::Malformed(error.to_string()))),
                 };
@@ -176,8 +178,9 @@ impl Fleet {
                 } else {
                     level
                 };
-                let outcome = allowed
-                    .and_then(|()| codec::as_of(rules, || self.apply_once(index, &verified)));
+                let outcome = allowed.and_then(|()| {
+                    codec::with_readable_level(rules, || self.apply_once(index, &verified))
+                });
                 if assertion::ENABLED {
                     self.check();
                 }
@@ -373,7 +376,7 @@ impl Fleet {
         };
         let is_sound =
             places.len() == self.permits.len() && !places.iter().any(is_beside_maintenance);
-        assertion::holds(is_sound, || {
+        assertion::invariant(is_sound, || {
             format!(
                 "a node has two permits in one group at entry {}: {:?}",
                 self.applied, self.permits

@@ -21,7 +21,7 @@ pub struct OutputPass {
 impl OutputPass {
     /// Signs a pass for the server `reader`.
     pub fn sign(operator: &Signer, reader: NodeId, group: &GroupName) -> Self {
-        let signature = operator.sign_pass(&codec::encode(&(reader, group)));
+        let signature = operator.sign_output_pass(&codec::encode(&(reader, group)));
         Self { credential: operator.signed_credential().clone(), signature }
     }
 }
@@ -75,9 +75,9 @@ mod tests {
         let (mut mesh, (root, _)) = (Mesh::new(3, "1"), test_signer());
         let (group, other): (_, GroupName) = (mesh.group.clone(), "other".parse().unwrap());
         let appoint = |root: &SecretKey, rights| {
-            Signer::appoint(root, key(90), "bob".parse().unwrap(), rights, Some(UnixTime(100)))
+            Signer::issue(root, key(90), "bob".parse().unwrap(), rights, Some(UnixTime(100)))
         };
-        let only = |group: &GroupName| Rights::orders(Scope::Only([group.clone()].into()));
+        let only = |group: &GroupName| Rights::for_commands(Scope::Only([group.clone()].into()));
         let reads = |mesh: &Mesh, now, pass: Option<&OutputPass>| {
             mesh.fleet.check_output_pass(UnixTime(now), node(2), &group, pass).is_ok()
         };
@@ -90,7 +90,7 @@ mod tests {
             OutputPass::sign(&bob, node(3), &group),
             OutputPass::sign(&bob, node(2), &other),
             OutputPass::sign(&appoint(&root, only(&other)), node(2), &group),
-            OutputPass::sign(&appoint(&root, Rights::releases(Scope::All)), node(2), &group),
+            OutputPass::sign(&appoint(&root, Rights::for_releases(Scope::All)), node(2), &group),
             OutputPass::sign(&appoint(&key(77), Rights::all()), node(2), &group),
         ] {
             assert!(!reads(&mesh, 1, Some(&wrong)), "{wrong:?}");

@@ -260,7 +260,7 @@ pub enum CapError {
 
 /// Names the consent for one rollout. The audit log has the words of refusals, so those of lower levels must stay.
 fn single_consent() -> &'static str {
-    match baton_base::codec::readable() >= baton_base::level::Level::SIXTH {
+    match baton_base::codec::readable_level() >= baton_base::level::Level::SIXTH {
         true => ". To allow it once, give that option to baton deploy or baton rollback",
         false => "",
     }

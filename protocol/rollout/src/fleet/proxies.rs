@@ -6,7 +6,7 @@ use crate::fleet::Fleet;
 use crate::fleet::group::Group;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
-use baton_mesh::membership::Address;
+use baton_mesh::membership::NodeAddress;
 
 /// Variable that has the addresses, separated by commas.
 pub const VARIABLE: &str = "FORWARDED_ALLOW_IPS";
@@ -70,7 +70,7 @@ impl Fleet {
         let named = group.settings.definition.iter().flat_map(|definition| &definition.balancers);
         let balancers =
             named.chain(&group.balancers.off).copied().chain(group.watchers_of(node)).collect_set();
-        let host = |address: &Address| {
+        let host = |address: &NodeAddress| {
             Some(address.as_str().rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned())
         };
         let members = balancers.iter().filter_map(|balancer| self.members.get(balancer));

@@ -79,7 +79,7 @@ impl Fleet {
     /// # Errors
     /// The key was revoked, or its rights were reduced.
     pub fn check_publisher(&self, release: &Release) -> Result<(), ReleaseError> {
-        let known = self.credentials.of(release.publisher);
+        let known = self.credentials.get(release.publisher);
         known.map_or(Ok(()), |known| release::check(known, &release.header.service))
     }
 

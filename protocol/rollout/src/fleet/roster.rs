@@ -18,8 +18,8 @@ use baton_base::limits::NODES_MAX;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::UnixTime;
 use baton_mesh::consensus::VoterSet;
-use baton_mesh::membership::Address;
-use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::membership::NodeAddress;
+use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::chain;
 use baton_mesh::trust::credential::Scope;
 
@@ -36,11 +36,11 @@ pub struct Member {
     /// Failure domain.
     pub zone: Option<ZoneName>,
     /// Addresses for other nodes.
-    pub addresses: Vec<Address>,
+    pub addresses: Vec<NodeAddress>,
     /// Last confirmed incarnation.
     pub incarnation: Incarnation,
     /// Proof of membership.
-    pub certificate: Certificate,
+    pub certificate: NodeCertificate,
     /// Groups in which the node may take part.
     pub rights: ServerRights,
     /// Id of the voter that the member is or will become.
@@ -107,7 +107,7 @@ impl Fleet {
         }
         let grant = chain::verify(mesh, &candidate.certificate)
             .map_err(|error| Refusal::Untrusted(error.to_string()))?;
-        if grant.expired_at(now) {
+        if grant.is_expired_at(now) {
             return Err(Refusal::TokenExpired);
         }
         check_addresses(&candidate.addresses)?;
@@ -153,14 +153,14 @@ impl Fleet {
         if let (Scope::Only(named), true) = (&rights.groups, admits) {
             member.admitted_to.extend(named.iter().cloned());
         }
-        member.rights = member.rights.clone().and(rights.clone());
+        member.rights = member.rights.clone().union(rights.clone());
         Ok(admits.then_some(Event::RosterChanged).into_iter().collect())
     }
 
     pub(super) fn describe(
         &mut self,
         node: NodeId,
-        addresses: &[Address],
+        addresses: &[NodeAddress],
     ) -> Result<Vec<Event>, Refusal> {
         check_addresses(addresses)?;
         self.member_mut(node)?.addresses = addresses.to_vec();
@@ -320,7 +320,7 @@ fn unknown(node: NodeId) -> Refusal {
     Refusal::Unknown(format!("node {node:?}"))
 }
 
-fn check_addresses(addresses: &[Address]) -> Result<(), Refusal> {
+fn check_addresses(addresses: &[NodeAddress]) -> Result<(), Refusal> {
     if addresses.len() <= ADDRESSES_MAX {
         return Ok(());
     }

@@ -89,13 +89,18 @@ impl OutsideOrder {
 impl OperatorSignature {
     fn of(operator: &Signer, statement: &[u8]) -> Self {
         let credential = operator.signed_credential().clone();
-        Self { credential, signature: operator.sign_order(statement) }
+        Self { credential, signature: operator.sign_operator_command(statement) }
     }
 
     /// Checks the signature of a statement, and returns the credential of its key.
     fn verify(&self, mesh: MeshId, statement: &[u8]) -> Result<Credential, StatementError> {
         let credential = self.credential.verify(mesh)?;
-        key::verify(&credential.key.0, SignaturePurpose::Order, statement, &self.signature)?;
+        key::verify(
+            &credential.key.0,
+            SignaturePurpose::OperatorCommand,
+            statement,
+            &self.signature,
+        )?;
         Ok(credential)
     }
 }

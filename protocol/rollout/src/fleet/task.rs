@@ -143,7 +143,7 @@ impl Rollout {
         };
         let place = server.map(|server| format!("\nThe task ran on {server}.")).unwrap_or_default();
         let has_failed = matches!(task.outcome, Some(TaskOutcome::Failed { .. }));
-        let correction = match has_failed && codec::readable() >= Level::FOURTH {
+        let correction = match has_failed && codec::readable_level() >= Level::FOURTH {
             true => format!("To replace the release: baton deploy -g {group} with a corrected one"),
             false => {
                 format!("To deploy a corrected release instead: baton rollout abort -g {group}")

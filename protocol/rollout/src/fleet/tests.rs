@@ -29,11 +29,11 @@ use baton_base::time::UnixTime;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::consensus::{CommittedEntry, VoterSet};
 use baton_mesh::trust;
-use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::credential::{Rights, Scope, SignedCredential, Signer};
 use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::takeover::{SignedTakeover, Takeover};
-use baton_mesh::trust::token::{Contacts, JoinToken, Terms};
+use baton_mesh::trust::token::{JoinToken, MeshContacts, TokenTerms};
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
 use baton_spec::task::TaskTitle;
@@ -57,14 +57,14 @@ pub(crate) fn key(number: u8) -> SecretKey {
 /// Returns an operator for all groups, who signs no releases.
 fn operator(root: &SecretKey) -> Signer {
     let name = "bob".parse().unwrap();
-    Signer::appoint(root, key(202), name, Rights::orders(Scope::All), None)
+    Signer::issue(root, key(202), name, Rights::for_commands(Scope::All), None)
 }
 
 pub(crate) fn node(number: u8) -> NodeId {
     NodeId(key(number).public())
 }
 
-fn candidate(certificate: Certificate, number: u8) -> Candidate {
+fn candidate(certificate: NodeCertificate, number: u8) -> Candidate {
     Candidate {
         certificate,
         name: format!("n{number}").parse().unwrap(),
@@ -79,14 +79,14 @@ fn candidate(certificate: Certificate, number: u8) -> Candidate {
 pub(crate) fn test_signer() -> (SecretKey, Signer) {
     let [root, key] = [200, 201].map(|byte| SecretKey::from_seed([byte; 32]));
     let name = "ann".parse().unwrap();
-    let signer = Signer::appoint(&root, key, name, Rights::all(), None);
+    let signer = Signer::issue(&root, key, name, Rights::all(), None);
     (root, signer)
 }
 
 pub(crate) fn new_token(number: u8, uses: u32, rights: ServerRights) -> JoinToken {
     let (root, name) = (key(200), "test".parse().unwrap());
-    let terms = Terms { expires: UnixTime(100), uses, role: MemberRole::Member, rights };
-    JoinToken::issue(&root, name, [number; 32], terms, Contacts::default())
+    let terms = TokenTerms { expires: UnixTime(100), uses, role: MemberRole::Member, rights };
+    JoinToken::issue(&root, name, [number; 32], terms, MeshContacts::default())
 }
 
 impl Mesh {
@@ -102,7 +102,7 @@ impl Mesh {
             now: UnixTime(50),
             said: Vec::new(),
         };
-        let founder = trust::founder(&root, [9; 32], node(1));
+        let founder = trust::founder_certificate(&root, [9; 32], node(1));
         let found = Command::Found {
             mesh: MeshId(root.public()),
             name: "test".parse().unwrap(),

@@ -248,7 +248,8 @@ fn files_need_no_probe_and_have_no_process() {
 #[test]
 fn only_newer_keys_raise_the_level_of_a_release() {
     let level = |text: &str| {
-        baton_base::level::Level::of_frame(&baton_base::codec::encode(&parse(text).unwrap().spec)).0
+        baton_base::level::Level::for_frame(&baton_base::codec::encode(&parse(text).unwrap().spec))
+            .0
     };
     assert_eq!(level(&format!("exclude = ['tests/']\n{LEAST}")), 2);
     let fails = format!("{LEAST}[drain]\non_timeout = 'fail'");

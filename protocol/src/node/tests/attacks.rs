@@ -10,7 +10,7 @@ use crate::node::{Node, NodeConfig, SignedBatch};
 use crate::replica::LogMessage;
 use crate::wire::Message;
 use baton_base::codec;
-use baton_base::disk::{Key, Value};
+use baton_base::disk::{DiskKey, DiskValue};
 use baton_base::id::{
     GroupName, LogIndex, MeshId, NodeId, ReleaseId, RequestId, Round, Sequence, Term, VoterId,
 };
@@ -18,14 +18,18 @@ use baton_base::machine::Machine as _;
 use baton_base::time::{Instant, UnixTime};
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::consensus::{CommittedEntry, VoterSet};
-use baton_mesh::gossip::{GossipMessage, Head};
+use baton_mesh::gossip::{GossipMessage, LogHead};
 use baton_mesh::membership::{ConnectionCommand, ConnectionEvent};
 use baton_mesh::signed_header::SignedHeader;
-use baton_mesh::swarm::{Bitmap, ObjectId, Part, SwarmMessage, TransferCommand, TransferEvent};
-use baton_mesh::trust::certificate::{Certificate, MemberRole, ServerRights};
+use baton_mesh::swarm::{
+    Bitmap, ObjectId, ReleasePart, SwarmMessage, TransferCommand, TransferEvent,
+};
+use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
 use baton_mesh::trust::credential::{Rights, Scope, Signer};
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::token::{Contacts, JoinToken, KnownVoters, Terms, founder};
+use baton_mesh::trust::token::{
+    JoinToken, KnownVoters, MeshContacts, TokenTerms, founder_certificate,
+};
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
 use baton_rollout::agent::controller::ServiceAction;
@@ -60,30 +64,30 @@ pub(super) fn certificate(
     role: MemberRole,
     expires: UnixTime,
     uses: u32,
-) -> Certificate {
-    certificate_of(number, Terms { expires, uses, role, rights: ServerRights::all() })
+) -> NodeCertificate {
+    certificate_of(number, TokenTerms { expires, uses, role, rights: ServerRights::all() })
 }
 
-fn certificate_of(number: u8, terms: Terms) -> Certificate {
+fn certificate_of(number: u8, terms: TokenTerms) -> NodeCertificate {
     let (name, role) = ("shop".parse().unwrap(), terms.role);
     let secret = if terms.rights == ServerRights::all() { 9 } else { 10 };
-    let token = JoinToken::issue(&key(ROOT), name, [secret; 32], terms, Contacts::default());
+    let token = JoinToken::issue(&key(ROOT), name, [secret; 32], terms, MeshContacts::default());
     token.certify(node(number), role).unwrap()
 }
 
-pub(super) fn config_of(number: u8, certificate: Certificate) -> NodeConfig {
+pub(super) fn config_of(number: u8, certificate: NodeCertificate) -> NodeConfig {
     let mesh = MeshId(key(ROOT).public());
     let config = config(key(number), mesh, certificate, &format!("web-{number}"));
     NodeConfig { voters: KnownVoters { as_of: LogIndex(1), nodes: vec![node(FOUNDER)] }, ..config }
 }
 
 /// Creates the first node of a mesh. Its certificate needs no valid token.
-fn founds(number: u8, certificate: Certificate) -> Node {
+fn founds(number: u8, certificate: NodeCertificate) -> Node {
     let name = "shop".parse().unwrap();
     Node::found(config_of(number, certificate), Instant::ZERO, TODAY, name).unwrap()
 }
 
-pub(super) fn joins(number: u8, certificate: Certificate) -> Node {
+pub(super) fn joins(number: u8, certificate: NodeCertificate) -> Node {
     Node::start(config_of(number, certificate), Instant::ZERO, TODAY, &[].into()).unwrap()
 }
 
@@ -94,7 +98,7 @@ pub(super) fn release(root: u8) -> SignedHeader {
         version: "v1".parse().unwrap(),
         sequence: Sequence(1),
         expires: None,
-        manifest: vec![ChunkRef::of(b"manifest")],
+        manifest: vec![ChunkRef::from_bytes(b"manifest")],
         size_bytes: 7,
         files: 1,
         ready_path: None,
@@ -109,22 +113,22 @@ pub(super) fn release(root: u8) -> SignedHeader {
         origin: None,
     };
     let name = "ann".parse().unwrap();
-    Signer::appoint(&key(root), key(root), name, Rights::all(), None).sign(&header)
+    Signer::issue(&key(root), key(root), name, Rights::all(), None).sign(&header)
 }
 
 /// Returns an operator with all rights.
 pub(super) fn operator() -> Signer {
-    Signer::appoint(&key(ROOT), key(ROOT), "ann".parse().unwrap(), Rights::all(), None)
+    Signer::issue(&key(ROOT), key(ROOT), "ann".parse().unwrap(), Rights::all(), None)
 }
 
 fn contents() -> Contents {
-    Contents { chunks: [ChunkRef::of(b"program")].into(), service: None }
+    Contents { chunks: [ChunkRef::from_bytes(b"program")].into(), service: None }
 }
 
 /// Node with a simulated disk, store and service runner.
 pub(super) struct Host {
     pub(super) peer: Node,
-    pub(super) disk: BTreeMap<Key, Value>,
+    pub(super) disk: BTreeMap<DiskKey, DiskValue>,
     /// Groups whose service the node was told about.
     pub(super) services: BTreeSet<GroupName>,
     pub(super) started: Vec<ReleaseId>,
@@ -164,7 +168,7 @@ impl Mesh {
 
     /// Creates the founder, which is the only voter, and a member.
     fn pair(role: MemberRole) -> Self {
-        let first = founds(FOUNDER, founder(&key(ROOT), [8; 32], node(FOUNDER)));
+        let first = founds(FOUNDER, founder_certificate(&key(ROOT), [8; 32], node(FOUNDER)));
         let mesh = Self::of([first, joins(MEMBER, certificate(MEMBER, role, TOMORROW, 10))]);
         assert_eq!(mesh.hosts[1].peer.fleet().members().len(), 2);
         assert!(!mesh.hosts[0].peer.fleet().votes(node(MEMBER)));
@@ -185,7 +189,7 @@ impl Mesh {
 
     /// Creates three nodes that are all voters.
     pub(super) fn voters() -> Self {
-        let first = founds(FOUNDER, founder(&key(ROOT), [8; 32], node(FOUNDER)));
+        let first = founds(FOUNDER, founder_certificate(&key(ROOT), [8; 32], node(FOUNDER)));
         let [second, third] = [MEMBER, ATTACKER]
             .map(|number| joins(number, certificate(number, MemberRole::Member, TOMORROW, 10)));
         let mut mesh = Self::of([first, second, third]);
@@ -421,7 +425,7 @@ fn no_voter_can_make_a_node_start_a_release_of_a_stranger() {
 
 #[test]
 fn a_voter_gives_up_its_log_for_no_message_outside_the_consensus() {
-    let kept = [Key::Voter, Key::HardState];
+    let kept = [DiskKey::Voter, DiskKey::HardState];
     let mut mesh = Mesh::voters();
     let first = mesh.hosts[0].peer.fleet().applied().next();
     let entries = vec![CommittedEntry::Voters(VoterSet::default())];
@@ -447,7 +451,7 @@ fn a_member_that_does_not_vote_cannot_dismiss_a_voter() {
 fn the_holder_of_an_old_token_cannot_take_over_a_node_that_joins() {
     for (expires, uses) in [(YESTERDAY, 10), (TOMORROW, 0)] {
         let old = certificate(ATTACKER, MemberRole::Member, expires, uses);
-        let first = founds(FOUNDER, founder(&key(ROOT), [8; 32], node(FOUNDER)));
+        let first = founds(FOUNDER, founder_certificate(&key(ROOT), [8; 32], node(FOUNDER)));
         let refused = Mesh::of([first, joins(ATTACKER, old.clone())]);
         assert_eq!(refused.hosts[0].peer.fleet().members().len(), 1);
 
@@ -459,7 +463,7 @@ fn the_holder_of_an_old_token_cannot_take_over_a_node_that_joins() {
 
 #[test]
 fn a_member_that_does_not_vote_is_not_taken_for_the_leader() {
-    let head = Head { index: LogIndex(0), term: Term(u64::MAX), leader: Some(node(ATTACKER)) };
+    let head = LogHead { index: LogIndex(0), term: Term(u64::MAX), leader: Some(node(ATTACKER)) };
     let lies = [
         Message::Ask(Round { term: Term(u64::MAX), number: 1 }),
         Message::Gossip(GossipMessage::Head(head)),
@@ -475,7 +479,7 @@ fn a_member_that_does_not_vote_is_not_taken_for_the_leader() {
 #[test]
 fn a_leader_of_an_older_term_is_no_news() {
     let mut mesh = Mesh::with_attacker();
-    let head = Head { index: LogIndex(0), term: Term(0), leader: Some(node(ATTACKER)) };
+    let head = LogHead { index: LogIndex(0), term: Term(0), leader: Some(node(ATTACKER)) };
     mesh.say(FOUNDER, 1, &Message::Gossip(GossipMessage::Head(head)));
     assert_eq!(mesh.hosts[1].peer.leader(), Some(node(FOUNDER)));
 }
@@ -487,14 +491,14 @@ fn a_server_gets_only_the_releases_of_its_groups() {
     let mut mesh = Mesh::with_attacker();
     let groups = Scope::Only(["db".parse().unwrap()].into());
     let rights = ServerRights { groups, balancers: Scope::nothing() };
-    let terms = Terms { expires: TOMORROW, uses: 1, role: MemberRole::Member, rights };
+    let terms = TokenTerms { expires: TOMORROW, uses: 1, role: MemberRole::Member, rights };
     mesh.hosts.push(Host::new(joins(OTHER_GROUP, certificate_of(OTHER_GROUP, terms))));
     (0..3).for_each(|at| mesh.connect(at));
     mesh.passes(5);
     assert_eq!(mesh.hosts[0].peer.fleet().members().len(), 4);
 
     let (header, contents) = (release(ROOT), contents());
-    let object = ObjectId { release: header.id(), part: Part::Content };
+    let object = ObjectId { release: header.id(), part: ReleasePart::Content };
     mesh.tell(0, Input::Store(StoreEvent::Present { header, contents, origin: false }));
     for number in [ATTACKER, OTHER_GROUP, MEMBER] {
         let (have, origin, answer) = (Bitmap::empty(1), false, false);

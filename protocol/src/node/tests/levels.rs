@@ -15,7 +15,7 @@ use baton_base::machine::Machine as _;
 use baton_base::time::{Instant, UnixTime};
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::trust::certificate::MemberRole;
-use baton_mesh::trust::token::founder;
+use baton_mesh::trust::token::founder_certificate;
 use baton_release::header::ReadHeader as _;
 use baton_rollout::fleet::maintenance::MaintenanceKind;
 use baton_rollout::released_text::UPGRADE;
@@ -31,7 +31,7 @@ fn old_joiner(number: u8) -> Node {
 impl Mesh {
     /// Creates three voters of the lowest level, and upgrades some of them.
     fn upgraded(numbers: &[u8]) -> Self {
-        let config = config_of(FOUNDER, founder(&key(ROOT), [8; 32], node(FOUNDER)));
+        let config = config_of(FOUNDER, founder_certificate(&key(ROOT), [8; 32], node(FOUNDER)));
         let config = NodeConfig { level: Level::LOWEST, ..config };
         let first = Node::found(config, Instant::ZERO, TODAY, "shop".parse().unwrap()).unwrap();
         let mut mesh = Self::of([first, old_joiner(MEMBER), old_joiner(ATTACKER)]);
@@ -108,8 +108,8 @@ fn an_old_daemon_cannot_join_after_the_rise() {
 #[test]
 fn a_release_of_a_newer_form_waits_for_the_rise() {
     let mut mesh = Mesh::upgraded(&ALL);
-    let header =
-        operator().sign_frame(codec::encode_from(Level::THIRD, &release(ROOT).header().unwrap()));
+    let header = operator()
+        .sign_frame(codec::encode_with_min_level(Level::THIRD, &release(ROOT).header().unwrap()));
     let failure = mesh.failure_of(Operation::Register { header: header.clone() }).unwrap();
     assert!(failure.contains("level"), "{failure}");
     mesh.raise();

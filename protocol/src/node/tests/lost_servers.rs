@@ -8,7 +8,7 @@ use crate::node::SignedBatch;
 use crate::node::event::{Answer, Failure, Input, Operation};
 use crate::node::{Node, NodeConfig};
 use crate::wire::Message;
-use baton_base::disk::Key;
+use baton_base::disk::DiskKey;
 use baton_base::id::{LogIndex, MeshId, NodeId, RequestId};
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::membership::ConnectionEvent;
@@ -137,7 +137,7 @@ fn a_server_that_was_away_during_the_takeover_follows_it_later() {
     mesh.start(away);
     mesh.passes(20);
     assert_eq!(mesh.at(FOURTH).peer.leader(), Some(node(MEMBER)));
-    assert!(mesh.at(FOURTH).disk.contains_key(&Key::Takeover));
+    assert!(mesh.at(FOURTH).disk.contains_key(&DiskKey::Takeover));
     assert_eq!(mesh.at(FOURTH).peer.fleet().members().len(), 2);
 }
 
@@ -215,7 +215,7 @@ fn nobody_takes_over_a_mesh_that_works_or_without_the_root_key() {
     let forged = SignedTakeover::issue(&key(2), &takeover);
     let at = mesh.place_of(node(MEMBER)).unwrap();
     mesh.say(FOURTH, at, &Message::Takeover(forged));
-    assert!(!mesh.at(MEMBER).disk.contains_key(&Key::Takeover));
+    assert!(!mesh.at(MEMBER).disk.contains_key(&DiskKey::Takeover));
 }
 
 fn removal(of: u8, by_operator: bool) -> SignedCommand {

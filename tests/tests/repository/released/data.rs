@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use baton_base::codec;
-use baton_base::disk::Key;
+use baton_base::disk::DiskKey;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::limits::LOG_TAIL_ENTRIES;
@@ -29,7 +29,7 @@ fn text(path: &Path) -> String {
 }
 
 fn stored_fleet(dir: &Path) -> Fleet {
-    codec::decode_large(&read_state(&dir.join(STATE_FILE)).unwrap()[&Key::Fleet]).unwrap()
+    codec::decode_large(&read_state(&dir.join(STATE_FILE)).unwrap()[&DiskKey::Fleet]).unwrap()
 }
 
 fn mesh_file(dir: &Path) -> MeshFile {
@@ -228,7 +228,7 @@ fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
 
 fn replay(frozen: &Frozen, level: Level) {
     let disk = read_state(&frozen.data_dir("web1").join(STATE_FILE)).unwrap();
-    let saved: Fleet = codec::decode_large(&disk[&Key::Fleet]).unwrap();
+    let saved: Fleet = codec::decode_large(&disk[&DiskKey::Fleet]).unwrap();
     let config = VoterConfig::with_tail(1, LOG_TAIL_ENTRIES);
     let (mut fleet, mut voter) =
         (Fleet::default(), Voter::restore(config, Instant::ZERO, &disk).unwrap());
@@ -244,11 +244,11 @@ fn replay(frozen: &Frozen, level: Level) {
     // A voter stores that an entry is committed only with the next one.
     let last = saved.applied();
     if fleet.applied() < last {
-        let entry: LogEntry = codec::decode(&disk[&Key::Entry(last)]).unwrap();
+        let entry: LogEntry = codec::decode(&disk[&DiskKey::Entry(last)]).unwrap();
         fleet.apply(last, &CommittedEntry::Command(entry.command().unwrap().to_vec()));
     }
     assert_eq!(fleet.level(), level);
-    assert_eq!(codec::encode(&fleet), &*disk[&Key::Fleet]);
+    assert_eq!(codec::encode(&fleet), &*disk[&DiskKey::Fleet]);
 }
 
 #[test]
@@ -268,10 +268,7 @@ fn data_of_the_first_format_is_migrated_whole_and_its_old_files_stay() {
     }
     let inherited = std::fs::read(frozen.data_dir("web1").join("inherited")).unwrap();
     assert_whole(&frozen, &codec::decode_large(&inherited).unwrap());
-    assert_eq!(
-        text(&frozen.path("token")).parse::<JoinToken>().unwrap_err(),
-        TokenError::FirstFormat
-    );
+    assert_eq!(text(&frozen.path("token")).parse::<JoinToken>().unwrap_err(), TokenError::FormatV1);
 }
 
 /// The file `mesh` is written last, so this is the state after a crash just before the end.
@@ -297,7 +294,7 @@ fn a_damaged_or_newer_state_is_named_and_left_as_it_is() {
         let (path, disk) = (dir.join(STATE_FILE), read_state(&dir.join(STATE_FILE)).unwrap());
         let whole = std::fs::read(&path).unwrap();
         let mut newer = whole.clone();
-        let state = &disk[&Key::Fleet][..200];
+        let state = &disk[&DiskKey::Fleet][..200];
         (0..whole.len())
             .filter(|at| whole[*at..].starts_with(state))
             .for_each(|at| newer[at] = 200);

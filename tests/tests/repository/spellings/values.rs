@@ -59,9 +59,9 @@ proptest! {
 
     #[test]
     fn versions(parts in proptest::collection::vec("[a-z0-9][a-z0-9.]{0,4}[0-9]", 1..4), sign in select(vec!["+", "/", "-"]), gap in gap()) {
-        let version = Version::spelled(&format!("{gap}{}{gap}", parts.join(sign))).unwrap();
+        let version = Version::parse_lenient(&format!("{gap}{}{gap}", parts.join(sign))).unwrap();
         prop_assert_eq!(version.to_string(), parts.join("-"));
-        prop_assert_eq!(Version::spelled(version.as_str()), Ok(version));
+        prop_assert_eq!(Version::parse_lenient(version.as_str()), Ok(version));
     }
 
     #[test]

@@ -4,7 +4,7 @@ mod sequences;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 
 use baton_mesh::chunk::ChunkRef;
-use baton_mesh::chunker::Params;
+use baton_mesh::chunker::ChunkParams;
 use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use tempfile::TempDir;
 
@@ -85,7 +85,7 @@ fn a_changed_file_is_newer_on_every_way_and_others_keep_their_time() {
 fn the_deletion_of_an_old_view_gives_way_to_other_work_and_goes_on_after_it() {
     let mut server = Server::new();
     // Without the size of the release, a switch makes room first.
-    let manifest = Manifest::new(Params::SMALL, None, Vec::new()).unwrap();
+    let manifest = Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap();
     server.directory = server.directory.with_manifest(Some(Arc::new(manifest)));
     (1..=4).for_each(|number| server.show(number, Linking::Whole));
     let (directory, tree) = (&server.directory, server.root.path().join("v4"));
@@ -104,10 +104,10 @@ fn the_deletion_of_an_old_view_gives_way_to_other_work_and_goes_on_after_it() {
 #[test]
 fn a_manifest_names_the_same_content_as_a_file_and_an_edit_is_still_kept() {
     let mut server = Server::new();
-    let chunks = vec![ChunkRef::of(b"logo")];
+    let chunks = vec![ChunkRef::from_bytes(b"logo")];
     let kind = EntryKind::File { mode: 0o644, size: 4, chunks };
     let entries = vec![ManifestEntry { path: "logo".parse().unwrap(), kind }];
-    let manifest = Manifest::new(Params::SMALL, None, entries).unwrap();
+    let manifest = Manifest::new(ChunkParams::SMALL, None, entries).unwrap();
     server.directory = server.directory.with_manifest(Some(Arc::new(manifest)));
     let inode = || server.root.path().join("shop/logo").metadata().unwrap().ino();
     server.show(1, Linking::Whole);
@@ -129,7 +129,7 @@ fn a_release_that_several_threads_copy_is_whole_and_shares_only_unedited_files()
     let paths = Vec::from_iter(paths);
     let mut entries = std::collections::BTreeMap::new();
     for path in &paths {
-        let (size, chunks) = (path.len() as u64, vec![ChunkRef::of(path.as_bytes())]);
+        let (size, chunks) = (path.len() as u64, vec![ChunkRef::from_bytes(path.as_bytes())]);
         entries.insert(&path[..], EntryKind::File { mode: 0o644, size, chunks });
         entries.extend([&path[..2], &path[..5]].map(|it| (it, EntryKind::Dir { mode: 0o755 })));
         for version in ["v1", "v2"] {
@@ -138,7 +138,7 @@ fn a_release_that_several_threads_copy_is_whole_and_shares_only_unedited_files()
     }
     let entries =
         entries.into_iter().map(|(path, kind)| ManifestEntry { path: path.parse().unwrap(), kind });
-    let manifest = Manifest::new(Params::SMALL, None, entries.collect()).unwrap();
+    let manifest = Manifest::new(ChunkParams::SMALL, None, entries.collect()).unwrap();
     server.directory = server.directory.with_manifest(Some(Arc::new(manifest)));
     let show = |number: u8| {
         let tree = server.root.path().join(format!("v{number}"));
@@ -157,7 +157,7 @@ fn a_release_that_several_threads_copy_is_whole_and_shares_only_unedited_files()
 
 /// Returns a manifest with which a directory finds room for a draft.
 fn empty_manifest() -> Option<Arc<Manifest>> {
-    Some(Arc::new(Manifest::new(Params::SMALL, None, Vec::new()).unwrap()))
+    Some(Arc::new(Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap()))
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn a_new_path_of_persist_takes_no_file_from_the_release_in_service() {
     server.write("v1/docs/manual", "manual");
     server.write("v1/index", "v1");
     let (release, tree) = (ReleaseId([1; 32]), server.root.path().join("v1"));
-    let empty = Manifest::new(Params::SMALL, None, Vec::new()).unwrap();
+    let empty = Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap();
     for linking in [Linking::Entries, Linking::Whole] {
         server.directory.show(release, &tree, linking).unwrap();
         server.directory.persist.push(format!("docs/{linking:?}").into());
@@ -403,8 +403,10 @@ fn the_link_of_another_user_leads_only_to_what_that_user_owns() {
     symlink("other", shop).unwrap();
     lchown(shop, Some(1234), None).unwrap();
     server.write("v1/index", "v1");
-    let (tree, empty) =
-        (server.root.path().join("v1"), Manifest::new(Params::SMALL, None, Vec::new()).unwrap());
+    let (tree, empty) = (
+        server.root.path().join("v1"),
+        Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap(),
+    );
     let refusal = persist::provide(&server.directory, &tree, &empty, None).unwrap_err();
     assert!(refusal.contains("shop is a link of another user"), "{refusal}");
     for linking in [Linking::Entries, Linking::Whole] {

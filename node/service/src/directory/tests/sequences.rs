@@ -112,7 +112,7 @@ impl Run {
         persist::provide(
             directory,
             &tree,
-            &Manifest::new(Params::SMALL, None, Vec::new()).unwrap(),
+            &Manifest::new(ChunkParams::SMALL, None, Vec::new()).unwrap(),
             None,
         )?;
         directory.show(release, &tree, self.linking).map_err(directory.failed())?;

@@ -1,19 +1,19 @@
 //! Tests of which messages a voter accepts.
 
-use super::super::message::{MessageBody, Position};
+use super::super::message::{LogPosition, MessageBody};
 use super::super::*;
-use super::world::{CALM, World, node_of};
+use super::world::{NO_FAULTS, World, node_of};
 use baton_base::codec;
 use baton_base::id::{LogIndex, VoterId};
 
 /// Creates a heartbeat with a far higher term, which would unseat any leader that accepted it.
-fn usurper(from: VoterId, to: VoterId) -> VoterMessage {
+fn high_term_heartbeat(from: VoterId, to: VoterId) -> VoterMessage {
     let body = MessageBody::Heartbeat { commit: 0 };
     VoterMessage { from, to, session: u64::MAX, number: 1, term: 1_000, body }
 }
 
-fn settled(seed: u64) -> (World, VoterId, VoterId) {
-    let mut world = World::grown(seed, 3, CALM);
+fn settled_world(seed: u64) -> (World, VoterId, VoterId) {
+    let mut world = World::with_voters(seed, 3, NO_FAULTS);
     world.commit(2);
     world.settle();
     let leader = world.leader().unwrap();
@@ -22,33 +22,33 @@ fn settled(seed: u64) -> (World, VoterId, VoterId) {
 }
 
 #[test]
-fn who_speaks_for_another_is_ignored() {
-    let (mut world, leader, follower) = settled(1);
+fn messages_with_a_forged_sender_or_wrong_recipient_are_dropped() {
+    let (mut world, leader, follower) = settled_world(1);
     let role = world.voter(leader).role();
     let other = world.ids().into_iter().find(|id| ![leader, follower].contains(id)).unwrap();
-    let tries = [
-        (node_of(follower), usurper(other, leader), Dropped::Forged),
-        (node_of(VoterId(77)), usurper(follower, leader), Dropped::Forged),
-        (node_of(leader), usurper(leader, leader), Dropped::Forged),
-        (node_of(VoterId(77)), usurper(VoterId(77), leader), Dropped::Stranger),
-        (node_of(follower), usurper(follower, other), Dropped::WrongRecipient),
+    let cases = [
+        (node_of(follower), high_term_heartbeat(other, leader), DropReason::Forged),
+        (node_of(VoterId(77)), high_term_heartbeat(follower, leader), DropReason::Forged),
+        (node_of(leader), high_term_heartbeat(leader, leader), DropReason::Forged),
+        (node_of(VoterId(77)), high_term_heartbeat(VoterId(77), leader), DropReason::UnknownSender),
+        (node_of(follower), high_term_heartbeat(follower, other), DropReason::WrongRecipient),
     ];
-    for (from, message, reason) in tries {
+    for (from, message, reason) in cases {
         let before = world.voter(leader).dropped().get(&reason).copied().unwrap_or(0);
         world.input(leader, Input::Message { from, message });
         assert_eq!(world.voter(leader).dropped()[&reason], before + 1, "{reason:?}");
         assert_eq!(world.voter(leader).role(), role);
     }
-    assert_eq!(world.strangers, [VoterId(77)]);
+    assert_eq!(world.unknown_voters, [VoterId(77)]);
     // Sent from its own node, the same message is accepted.
-    let message = usurper(follower, leader);
+    let message = high_term_heartbeat(follower, leader);
     world.input(leader, Input::Message { from: node_of(follower), message });
     assert_ne!(world.voter(leader).role(), role);
 }
 
 #[test]
-fn a_proposal_has_no_form_in_which_a_peer_could_send_it() {
-    let mut bytes = codec::encode(&usurper(VoterId(1), VoterId(2)));
+fn peer_cannot_encode_a_proposal() {
+    let mut bytes = codec::encode(&high_term_heartbeat(VoterId(1), VoterId(2)));
     let known = (0..=250u8).filter(|kind| {
         // The kind of the body is the second-to-last byte. From 251 on, numbers take more than one byte.
         let at = bytes.len() - 2;
@@ -63,26 +63,26 @@ fn a_proposal_has_no_form_in_which_a_peer_could_send_it() {
 }
 
 #[test]
-fn bounds_hold_and_parts_must_fit() {
-    let (mut world, leader, follower) = settled(2);
+fn oversized_and_inconsistent_messages_are_dropped() {
+    let (mut world, leader, follower) = settled_world(2);
     let entry = |index: u64, size: usize| LogEntry {
         term: 1,
         index: LogIndex(index),
         body: entry::EntryBody::Command(vec![1; size]),
     };
     let append = |entries| MessageBody::Append {
-        previous: Position { index: 5, term: 1 },
+        previous: LogPosition { index: 5, term: 1 },
         commit: 0,
         entries,
     };
     let huge = baton_base::limits::COMMAND_BYTES_MAX + 1;
-    let tries = [
-        (append(vec![entry(6, huge)]), Dropped::Oversize),
-        (append((6..12).map(|index| entry(index, huge - 1)).collect()), Dropped::Oversize),
-        (append(vec![entry(6, 1), entry(8, 1)]), Dropped::Unsound),
-        (append(vec![entry(u64::MAX, 1)]), Dropped::Unsound),
+    let cases = [
+        (append(vec![entry(6, huge)]), DropReason::Oversize),
+        (append((6..12).map(|index| entry(index, huge - 1)).collect()), DropReason::Oversize),
+        (append(vec![entry(6, 1), entry(8, 1)]), DropReason::Inconsistent),
+        (append(vec![entry(u64::MAX, 1)]), DropReason::Inconsistent),
     ];
-    for (body, reason) in tries {
+    for (body, reason) in cases {
         let (session, number) = (u64::MAX, 1);
         let message = VoterMessage { from: leader, to: follower, session, number, term: 1, body };
         world.input(follower, Input::Message { from: node_of(leader), message });
@@ -93,24 +93,24 @@ fn bounds_hold_and_parts_must_fit() {
 
 #[test]
 fn a_message_of_an_older_session_is_dropped() {
-    let (mut world, leader, follower) = settled(3);
-    let mut old = usurper(leader, follower);
+    let (mut world, leader, follower) = settled_world(3);
+    let mut old = high_term_heartbeat(leader, follower);
     (old.session, old.term) = (0, 1);
-    let before = world.voter(follower).dropped().get(&Dropped::Stale).copied().unwrap_or(0);
+    let before = world.voter(follower).dropped().get(&DropReason::Stale).copied().unwrap_or(0);
     world.input(follower, Input::Message { from: node_of(leader), message: old });
-    assert_eq!(world.voter(follower).dropped()[&Dropped::Stale], before + 1);
+    assert_eq!(world.voter(follower).dropped()[&DropReason::Stale], before + 1);
 }
 
 #[test]
-fn a_snapshot_of_other_bytes_is_not_installed() {
-    let mut world = World::grown(4, 3, CALM);
+fn corrupt_snapshot_is_not_installed() {
+    let mut world = World::with_voters(4, 3, NO_FAULTS);
     world.commit(40);
     world.faults.fetch_loss = 100;
     let new = world.add_learner();
     let before = world.installs;
     let leader = world.leader().unwrap();
     for _ in 0..3 {
-        world.run_until("a snapshot on its way", |world| world.voter(new).fetching.is_some());
+        world.run_until("a snapshot on its way", |world| world.voter(new).snapshot_fetch.is_some());
         let (meta, data) = world.voter(leader).snapshot().unwrap();
         let (index, mut data) = (meta.index, data.to_vec());
         data[9] ^= 1;
@@ -119,12 +119,12 @@ fn a_snapshot_of_other_bytes_is_not_installed() {
     world.run(2_000);
     assert_eq!(world.installs, before);
     assert_eq!(world.voter(new).applied(), LogIndex(0));
-    assert!(world.voter(new).dropped()[&Dropped::Unasked] > 0);
+    assert!(world.voter(new).dropped()[&DropReason::Unrequested] > 0);
 }
 
 #[test]
-fn a_panic_of_the_library_ends_the_voter_and_nothing_else() {
-    let (mut world, leader, follower) = settled(5);
+fn raft_rs_panic_stops_only_that_voter() {
+    let (mut world, leader, follower) = settled_world(5);
     let term = match world.voter(leader).role() {
         VoterRole::Leader { term } => term.0,
         role => panic!("{role:?}"),
@@ -144,14 +144,14 @@ fn a_panic_of_the_library_ends_the_voter_and_nothing_else() {
 
 /// Voters know a learner, because it is about to become one of them.
 #[test]
-fn a_learner_cannot_end_the_voters_with_an_impossible_term_or_commit_index() {
+fn learner_cannot_crash_voters_with_an_impossible_term_or_commit_index() {
     for (term, commit) in [(u64::MAX, 0), (0, 1_000_000), (2, 1_000_000)] {
-        let (mut world, ..) = settled(6);
+        let (mut world, ..) = settled_world(6);
         let voters = world.members().voters;
         let learner = world.add_learner();
         for to in voters.keys() {
             let body = MessageBody::Heartbeat { commit };
-            let message = VoterMessage { term, body, ..usurper(learner, *to) };
+            let message = VoterMessage { term, body, ..high_term_heartbeat(learner, *to) };
             world.input(*to, Input::Message { from: node_of(learner), message });
         }
         world.run(10_000);

@@ -1,15 +1,17 @@
 //! Golden files for the messages and stored records of voters.
 
+use crate::consensus::disk_records::{
+    VoterIdentity, write_entry, write_hard_state, write_snapshot,
+};
 use crate::consensus::entry::{EntryBody, LogEntry};
-use crate::consensus::message::{MessageBody, Position, SnapshotMeta, VoterMessage};
-use crate::consensus::stored::{Identity, write_entry, write_hard_state, write_snapshot};
+use crate::consensus::message::{LogPosition, MessageBody, SnapshotMeta, VoterMessage};
 use crate::consensus::voter_set::{VoterChange, VoterSet};
 use crate::trust::key::SecretKey;
 use baton_base::codec;
 use baton_base::id::{ChunkHash, LogIndex, NodeId, Term, VoterId};
 
 /// Number of the variant in which a node sends the messages of its voter.
-const VOTER: u32 = 5;
+const VOTER_VARIANT: u32 = 5;
 
 fn node() -> NodeId {
     NodeId(SecretKey::from_seed([1; 32]).public())
@@ -36,8 +38,8 @@ fn meta() -> SnapshotMeta {
 }
 
 #[test]
-fn what_voters_say_and_keep_keeps_its_form() {
-    let at = |index| Position { index, term: 2 };
+fn voter_messages_and_disk_records_match_the_golden_file() {
+    let at = |index| LogPosition { index, term: 2 };
     let (last, commit) = (at(300), at(299));
     let (trial, transfer, granted) = (true, false, true);
     let bodies = [
@@ -55,26 +57,27 @@ fn what_voters_say_and_keep_keeps_its_form() {
     let mut values = Vec::new();
     for (name, body) in bodies {
         let (from, to) = (VoterId(1), VoterId(9));
-        let message = (VOTER, VoterMessage { from, to, session: 4, number: 5, term: 3, body });
+        let message =
+            (VOTER_VARIANT, VoterMessage { from, to, session: 4, number: 5, term: 3, body });
         let bytes = codec::encode(&message);
         assert_eq!(codec::decode(&bytes), Ok(message), "{name}");
         values.push((name, bytes));
     }
-    let identity = Identity { voter: VoterId(9), node: node(), starts: 3 };
+    let identity = VoterIdentity { voter: VoterId(9), node: node(), starts: 3 };
     let state = crate::consensus::raft_types::RaftHardState {
         term: 3,
         vote: 9,
         commit: 299,
         ..Default::default()
     };
-    let mut kept = vec![
-        ("disk-identity", identity.write()),
+    let mut records = vec![
+        ("disk-identity", identity.to_write()),
         ("disk-hard-state", write_hard_state(&state)),
         ("disk-snapshot", write_snapshot(&meta(), &[1, 2, 3])),
     ];
     let names = ["disk-entry-nothing", "disk-entry-command", "disk-entry-change"];
-    kept.extend(names.into_iter().zip(entries().iter().map(write_entry)));
-    for (name, (key, value)) in kept {
+    records.extend(names.into_iter().zip(entries().iter().map(write_entry)));
+    for (name, (key, value)) in records {
         let mut bytes = codec::encode(&key);
         bytes.extend(value.iter().flat_map(|value| value.iter()));
         values.push((name, bytes));

@@ -3,14 +3,14 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::super::*;
-use super::world::{CALM, Faults, World, node_of};
+use super::world::{Faults, NO_FAULTS, World, node_of};
 use baton_base::id::VoterId;
 
 const SEEDS: u64 = 500;
 
 /// Runs several rounds of faults, then a calm phase in which all voters must converge.
-fn storm(seed: u64, confirms_early: bool) -> Seen {
-    let mut world = World::grown(seed, 3, CALM);
+fn run_with_faults(seed: u64, confirms_early: bool) -> RunStats {
+    let mut world = World::with_voters(seed, 3, NO_FAULTS);
     world.faults = Faults {
         loss: world.rng.below(15),
         delay: 1 + world.rng.below(100),
@@ -20,17 +20,17 @@ fn storm(seed: u64, confirms_early: bool) -> Seen {
     };
     let rounds = 20;
     for _ in 0..rounds {
-        round(&mut world);
+        inject_random_fault(&mut world);
         let pause = 100 + world.rng.below(1_200);
         world.run(pause);
     }
-    calm_down(&mut world);
-    Seen::of(&world)
+    heal_and_verify(&mut world);
+    RunStats::from_world(&world)
 }
 
 /// Events counted in the runs, to notice when the faults no longer have any effect.
 #[derive(Debug, Default)]
-struct Seen {
+struct RunStats {
     commits: usize,
     overwritten: usize,
     joint: usize,
@@ -38,15 +38,15 @@ struct Seen {
     terms: usize,
 }
 
-impl Seen {
-    fn of(world: &World) -> Self {
+impl RunStats {
+    fn from_world(world: &World) -> Self {
         let joint =
             |entry: &CommittedEntry| matches!(entry, CommittedEntry::Voters(it) if it.is_joint());
-        let overwritten = |reason: &&Rejection| **reason == Rejection::Overwritten;
+        let overwritten = |reason: &&ProposalRejection| **reason == ProposalRejection::Overwritten;
         Self {
-            commits: world.done.len(),
+            commits: world.committed_proposals.len(),
             overwritten: world.rejected.values().filter(overwritten).count(),
-            joint: world.truth.values().filter(|(entry, _)| joint(entry)).count() - 1,
+            joint: world.history.values().filter(|(entry, _)| joint(entry)).count() - 1,
             installs: world.installs,
             terms: world.leaders.len(),
         }
@@ -61,7 +61,7 @@ impl Seen {
     }
 }
 
-fn round(world: &mut World) {
+fn inject_random_fault(world: &mut World) {
     let ids = world.ids();
     let any = *world.rng.pick(&ids).unwrap();
     let other = *world.rng.pick(&ids).unwrap();
@@ -73,7 +73,7 @@ fn round(world: &mut World) {
         4 => world.isolate(any),
         5 => world.heal(),
         6 => world.flap(any, other),
-        7 | 10..=13 => change(world),
+        7 | 10..=13 => request_random_change(world),
         8 | 9 => power_cut(world),
         _ => {}
     }
@@ -97,7 +97,7 @@ fn power_cut(world: &mut World) {
 }
 
 /// Requests a random membership change from the leader, valid or not.
-fn change(world: &mut World) {
+fn request_random_change(world: &mut World) {
     let Some(leader) = world.leader() else { return };
     let members = world.members();
     let voters: Vec<VoterId> = members.voters.keys().copied().collect();
@@ -123,8 +123,8 @@ fn change(world: &mut World) {
 }
 
 /// Ends all faults, and checks that nothing is lost and all voters reach the same state.
-fn calm_down(world: &mut World) {
-    world.faults = CALM;
+fn heal_and_verify(world: &mut World) {
+    world.faults = NO_FAULTS;
     for id in world.ids() {
         if world.hosts[&id].voter.is_none() {
             world.restart(id);
@@ -135,33 +135,33 @@ fn calm_down(world: &mut World) {
         assert_eq!(host.failed, None);
     }
     world.settle();
-    let acknowledged = world.done.clone();
+    let acknowledged = world.committed_proposals.clone();
     for (handle, index) in acknowledged {
         let command = CommittedEntry::Command(handle.to_le_bytes().to_vec());
-        assert_eq!(world.truth[&index.0].0, command);
+        assert_eq!(world.history[&index.0].0, command);
     }
     world.commit(2);
     world.settle();
-    let last = *world.truth.keys().last().unwrap();
+    let last = *world.history.keys().last().unwrap();
     assert_eq!(world.voter(world.leader().unwrap()).applied().0, last, "a committed entry is lost");
 }
 
 #[test]
 fn committed_entries_never_differ_and_are_never_lost() {
-    let mut seen = Seen::default();
+    let mut stats = RunStats::default();
     for seed in 0..SEEDS {
-        let run = catch_unwind(AssertUnwindSafe(|| storm(seed, false)));
+        let run = catch_unwind(AssertUnwindSafe(|| run_with_faults(seed, false)));
         let Ok(run) = run else { panic!("seed {seed} fails") };
-        seen.add(&run);
+        stats.add(&run);
     }
     // These bounds are far below the real counts. They only notice when the faults lose their effect.
-    let rough = seen.commits > 5_000 && seen.overwritten > 20 && seen.terms > 1_000;
-    assert!(rough && seen.joint > 50 && seen.installs > 500, "{seen:?}");
+    let rough = stats.commits > 5_000 && stats.overwritten > 20 && stats.terms > 1_000;
+    assert!(rough && stats.joint > 50 && stats.installs > 500, "{stats:?}");
 }
 
 #[test]
-fn a_batch_that_is_confirmed_before_it_is_synced_is_caught() {
-    let caught =
-        (0..SEEDS).any(|seed| catch_unwind(AssertUnwindSafe(|| storm(seed, true))).is_err());
+fn confirming_a_batch_before_its_sync_is_detected() {
+    let caught = (0..SEEDS)
+        .any(|seed| catch_unwind(AssertUnwindSafe(|| run_with_faults(seed, true))).is_err());
     assert!(caught, "the tests do not see a skipped sync");
 }

@@ -2,8 +2,8 @@
 
 use super::super::message::MessageBody;
 use super::super::*;
-use super::world::{CALM, Faults, World, names, node_of};
-use baton_base::disk::Key;
+use super::world::{Faults, NO_FAULTS, World, member_ids, node_of};
+use baton_base::disk::DiskKey;
 use baton_base::id::{LogIndex, VoterId};
 use baton_base::machine::Machine;
 use baton_base::time::Instant;
@@ -12,24 +12,24 @@ const V1: VoterId = VoterId(1);
 
 #[test]
 fn the_founder_leads_at_once_and_commits() {
-    let mut world = World::new(1, CALM);
+    let mut world = World::new(1, NO_FAULTS);
     world.run(50);
     assert!(matches!(world.voter(V1).role(), VoterRole::Leader { .. }));
-    let CommittedEntry::Voters(members) = &world.truth[&1].0 else {
+    let CommittedEntry::Voters(members) = &world.history[&1].0 else {
         panic!("the log begins elsewhere")
     };
-    assert_eq!(names(members), (vec![1], vec![], vec![]));
+    assert_eq!(member_ids(members), (vec![1], vec![], vec![]));
     world.commit(3);
-    assert_eq!(world.done.len(), 3);
+    assert_eq!(world.committed_proposals.len(), 3);
 }
 
 #[test]
 fn a_mesh_grows_from_one_to_three_to_five() {
-    let mut world = World::grown(2, 3, CALM);
-    assert_eq!(names(&world.members()), (vec![1, 2, 3], vec![], vec![]));
+    let mut world = World::with_voters(2, 3, NO_FAULTS);
+    assert_eq!(member_ids(&world.members()), (vec![1, 2, 3], vec![], vec![]));
     world.commit(5);
     world.grow(5);
-    assert_eq!(names(&world.members()), (vec![1, 2, 3, 4, 5], vec![], vec![]));
+    assert_eq!(member_ids(&world.members()), (vec![1, 2, 3, 4, 5], vec![], vec![]));
     world.commit(5);
     world.settle();
     let applied: Vec<_> = world.ids().iter().map(|id| world.voter(*id).applied()).collect();
@@ -37,8 +37,8 @@ fn a_mesh_grows_from_one_to_three_to_five() {
 }
 
 #[test]
-fn it_survives_the_death_of_its_leader_within_seconds() {
-    let mut world = World::grown(3, 3, CALM);
+fn new_leader_is_elected_within_seconds_of_a_crash() {
+    let mut world = World::with_voters(3, 3, NO_FAULTS);
     world.commit(3);
     let dead = world.leader().unwrap();
     world.crash(dead);
@@ -48,12 +48,12 @@ fn it_survives_the_death_of_its_leader_within_seconds() {
     world.commit(3);
     world.restart(dead);
     world.settle();
-    assert_eq!(world.done.len(), 6);
+    assert_eq!(world.committed_proposals.len(), 6);
 }
 
 #[test]
-fn the_last_voter_needs_no_removed_one_after_a_crash() {
-    let mut world = World::grown(4, 3, CALM);
+fn last_voter_leads_after_a_crash_without_the_removed_voters() {
+    let mut world = World::with_voters(4, 3, NO_FAULTS);
     let leader = world.leader().unwrap();
     let remove: Vec<_> = world.ids().into_iter().filter(|id| *id != leader).collect();
     world.replace(&[], &remove);
@@ -63,17 +63,18 @@ fn the_last_voter_needs_no_removed_one_after_a_crash() {
 }
 
 #[test]
-fn voters_that_stay_elect_a_leader_although_only_the_removed_ones_know_of_their_removal() {
-    let mut world = World::grown(4, 5, CALM);
+fn election_succeeds_when_only_removed_voters_know_of_their_removal() {
+    let mut world = World::with_voters(4, 5, NO_FAULTS);
     let leader = world.leader().unwrap();
     let others: Vec<_> = world.ids().into_iter().filter(|id| *id != leader).collect();
     let (staying, removed) = others.split_at(2);
-    let is_over = |world: &World, id| world.voter(id).membership().node(removed[0]).is_none();
+    let knows_of_removal =
+        |world: &World, id| world.voter(id).membership().node(removed[0]).is_none();
     world.input(leader, Input::ReplaceVoters { promote: vec![], remove: removed.to_vec() });
-    world.run_until("the leader has removed them", |world| is_over(world, leader));
+    world.run_until("the leader has removed them", |world| knows_of_removal(world, leader));
     world.cut.extend(staying.iter().map(|id| (node_of(leader), node_of(*id))));
-    world.run_until("they know it", |world| removed.iter().all(|id| is_over(world, *id)));
-    assert!(staying.iter().all(|id| !is_over(&world, *id)));
+    world.run_until("they know it", |world| removed.iter().all(|id| knows_of_removal(world, *id)));
+    assert!(staying.iter().all(|id| !knows_of_removal(&world, *id)));
 
     removed.iter().for_each(|id| world.retire(*id));
     world.crash(leader);
@@ -83,7 +84,7 @@ fn voters_that_stay_elect_a_leader_although_only_the_removed_ones_know_of_their_
 
 #[test]
 fn a_lost_voter_is_replaced_in_one_joint_step() {
-    let mut world = World::grown(4, 3, CALM);
+    let mut world = World::with_voters(4, 3, NO_FAULTS);
     let leader = world.leader().unwrap();
     let lost = world.ids().into_iter().find(|id| *id != leader).unwrap();
     world.crash(lost);
@@ -103,7 +104,7 @@ fn a_lost_voter_is_replaced_in_one_joint_step() {
     world.replace(&[new], &[lost]);
     let members = world.members();
     assert!(members.voters.contains_key(&new) && !members.voters.contains_key(&lost));
-    let joint = world.truth.values().any(|(entry, _)| {
+    let joint = world.history.values().any(|(entry, _)| {
         matches!(entry, CommittedEntry::Voters(members) if members.outgoing.contains_key(&lost)
             && members.voters.contains_key(&new))
     });
@@ -113,19 +114,19 @@ fn a_lost_voter_is_replaced_in_one_joint_step() {
 
 #[test]
 fn a_second_change_is_refused_while_one_is_pending() {
-    let mut world = World::grown(5, 3, CALM);
+    let mut world = World::with_voters(5, 3, NO_FAULTS);
     let leader = world.leader().unwrap();
     let (a, b) = (world.new_host(), world.new_host());
     world.input(leader, Input::AddLearner { voter: a, node: node_of(a) });
     world.input(leader, Input::AddLearner { voter: b, node: node_of(b) });
-    assert_eq!(world.refused, [VoterChangeError::Pending]);
+    assert_eq!(world.rejected_changes, [VoterChangeError::Pending]);
     world.run(1_000);
-    assert_eq!(names(&world.members()).1, [a.0]);
+    assert_eq!(member_ids(&world.members()).1, [a.0]);
 }
 
 #[test]
-fn changes_that_make_no_sense_are_refused() {
-    let mut world = World::grown(6, 3, CALM);
+fn invalid_membership_changes_are_rejected() {
+    let mut world = World::with_voters(6, 3, NO_FAULTS);
     let leader = world.leader().unwrap();
     let other = world.ids().into_iter().find(|id| *id != leader).unwrap();
     let add = |voter, node| Input::AddLearner { voter, node };
@@ -133,34 +134,34 @@ fn changes_that_make_no_sense_are_refused() {
         promote: promote.to_vec(),
         remove: remove.to_vec(),
     };
-    let tries = [
+    let cases = [
         (add(other, node_of(other)), VoterChangeError::IdTaken),
         (add(VoterId(0), node_of(other)), VoterChangeError::IdTaken),
-        (replace(&[VoterId(99)], &[]), VoterChangeError::NoLearner),
-        (replace(&[], &[VoterId(99)]), VoterChangeError::NoMember),
+        (replace(&[VoterId(99)], &[]), VoterChangeError::NotLearner),
+        (replace(&[], &[VoterId(99)]), VoterChangeError::NotMember),
         (replace(&[], &[]), VoterChangeError::Size),
         (replace(&[], &world.ids()), VoterChangeError::Size),
     ];
-    for (input, refusal) in tries {
-        world.refused.clear();
+    for (input, error) in cases {
+        world.rejected_changes.clear();
         world.input(leader, input.clone());
-        assert_eq!(world.refused, [refusal], "{input:?}");
+        assert_eq!(world.rejected_changes, [error], "{input:?}");
     }
-    world.refused.clear();
+    world.rejected_changes.clear();
     world.input(other, add(VoterId(50), node_of(VoterId(50))));
-    assert_eq!(world.refused, [VoterChangeError::NotLeader]);
+    assert_eq!(world.rejected_changes, [VoterChangeError::NotLeader]);
 }
 
 #[test]
-fn a_leader_that_is_to_go_hands_over_first() {
-    let mut world = World::grown(7, 3, CALM);
+fn leader_transfers_leadership_before_its_removal() {
+    let mut world = World::with_voters(7, 3, NO_FAULTS);
     let old = world.leader().unwrap();
     let new = world.add_learner();
     world.settle();
-    world.refused.clear();
+    world.rejected_changes.clear();
     let remove = Input::ReplaceVoters { promote: vec![new], remove: vec![old] };
     world.input(old, remove);
-    assert_eq!(world.refused, [VoterChangeError::HandingOver]);
+    assert_eq!(world.rejected_changes, [VoterChangeError::TransferringLeadership]);
     world.run_until("another leader", |world| world.leader().is_some_and(|id| id != old));
     world.settle();
     world.replace(&[new], &[old]);
@@ -172,45 +173,45 @@ fn a_leader_that_is_to_go_hands_over_first() {
 
 #[test]
 fn a_follower_refuses_proposals_and_names_the_leader() {
-    let mut world = World::grown(9, 3, CALM);
+    let mut world = World::with_voters(9, 3, NO_FAULTS);
     let leader = world.leader().unwrap();
     let follower = world.ids().into_iter().find(|id| *id != leader).unwrap();
     assert_eq!(world.voter(follower).role(), VoterRole::Follower { leader: Some(node_of(leader)) });
-    let before = world.truth.len();
+    let before = world.history.len();
     let handle = world.propose_at(follower);
     world.run(1_000);
-    assert_eq!(world.rejected[&handle], Rejection::NotLeader);
-    assert_eq!(world.truth.len(), before, "the follower passed the proposal on");
+    assert_eq!(world.rejected[&handle], ProposalRejection::NotLeader);
+    assert_eq!(world.history.len(), before, "the follower passed the proposal on");
 }
 
 #[test]
-fn commands_of_no_size_or_too_much_are_rejected() {
-    let mut world = World::new(10, CALM);
+fn empty_and_oversized_commands_are_rejected() {
+    let mut world = World::new(10, NO_FAULTS);
     world.run(50);
     for (handle, size) in [(100, 0), (101, baton_base::limits::COMMAND_BYTES_MAX + 1)] {
         world.input(V1, Input::Propose { handle, command: vec![0; size] });
-        assert_eq!(world.rejected[&handle], Rejection::Size);
+        assert_eq!(world.rejected[&handle], ProposalRejection::Size);
     }
 }
 
 #[test]
-fn an_overwritten_proposal_is_told() {
-    let mut world = World::grown(11, 3, CALM);
+fn overwritten_proposal_is_reported() {
+    let mut world = World::with_voters(11, 3, NO_FAULTS);
     let old = world.leader().unwrap();
     world.isolate(old);
     let handle = world.propose_at(old);
     world.run_until("another leader", |world| world.leader().is_some_and(|id| id != old));
     world.commit(2);
     world.run(2_000);
-    assert!(!world.voter(old).leads(), "a leader that hears no quorum goes on");
+    assert!(!world.voter(old).is_raft_leader(), "a leader that hears no quorum goes on");
     world.heal();
     world.settle();
-    assert_eq!(world.rejected.get(&handle), Some(&Rejection::Overwritten));
+    assert_eq!(world.rejected.get(&handle), Some(&ProposalRejection::Overwritten));
 }
 
 #[test]
 fn a_learner_that_comes_late_gets_a_snapshot() {
-    let mut world = World::grown(12, 3, CALM);
+    let mut world = World::with_voters(12, 3, NO_FAULTS);
     world.commit(60);
     world.settle();
     let before = world.installs;
@@ -225,20 +226,20 @@ fn a_learner_that_comes_late_gets_a_snapshot() {
 
 #[test]
 fn the_log_stays_short_in_memory_and_on_disk() {
-    let mut world = World::grown(13, 3, CALM);
+    let mut world = World::with_voters(13, 3, NO_FAULTS);
     world.commit(200);
     world.settle();
     world.run(1_000);
     for host in world.hosts.values() {
-        let entries = host.disk.keys().filter(|key| matches!(key, Key::Entry(_))).count();
+        let entries = host.disk.keys().filter(|key| matches!(key, DiskKey::Entry(_))).count();
         assert!(entries <= 12 + 4 + 2, "{entries} entries on a disk");
     }
 }
 
 /// If the request were not repeated, the log would fill up and take no more proposals.
 #[test]
-fn a_snapshot_that_was_not_handed_over_is_asked_for_again() {
-    let mut world = World::grown(22, 3, CALM);
+fn unanswered_snapshot_request_is_repeated() {
+    let mut world = World::with_voters(22, 3, NO_FAULTS);
     world.unanswered = 6;
     world.commit(200);
     world.settle();
@@ -246,8 +247,8 @@ fn a_snapshot_that_was_not_handed_over_is_asked_for_again() {
 }
 
 #[test]
-fn a_lost_offer_of_a_snapshot_is_made_again() {
-    let mut world = World::grown(14, 3, CALM);
+fn snapshot_is_offered_again_after_a_failed_fetch() {
+    let mut world = World::with_voters(14, 3, NO_FAULTS);
     world.commit(40);
     world.faults.fetch_loss = 100;
     let new = world.add_learner();
@@ -259,13 +260,13 @@ fn a_lost_offer_of_a_snapshot_is_made_again() {
 }
 
 #[test]
-fn a_stream_that_breaks_under_a_snapshot_costs_no_long_wait() {
-    let mut world = World::grown(21, 3, CALM);
+fn snapshot_fetch_restarts_quickly_after_a_broken_stream() {
+    let mut world = World::with_voters(21, 3, NO_FAULTS);
     world.commit(40);
     let leader = world.leader().unwrap();
     let new = world.new_host();
     world.input(leader, Input::AddLearner { voter: new, node: node_of(new) });
-    world.run_until("a snapshot on its way", |world| world.voter(new).fetching.is_some());
+    world.run_until("a snapshot on its way", |world| world.voter(new).snapshot_fetch.is_some());
     world.crash(new);
     world.restart(new);
     world.run(2_000);
@@ -273,8 +274,8 @@ fn a_stream_that_breaks_under_a_snapshot_costs_no_long_wait() {
 }
 
 #[test]
-fn a_voter_that_nobody_answers_draws_anew_for_each_try() {
-    let mut world = World::grown(22, 3, CALM);
+fn isolated_voter_draws_a_new_timeout_for_each_election() {
+    let mut world = World::with_voters(22, 3, NO_FAULTS);
     world.isolate(V1);
     world.run(5_000);
     let term = world.voter(V1).raft.raft.term;
@@ -288,8 +289,8 @@ fn a_voter_that_nobody_answers_draws_anew_for_each_try() {
 }
 
 #[test]
-fn an_offer_that_nobody_ever_answered_is_made_again() {
-    let mut world = World::grown(15, 3, CALM);
+fn unanswered_snapshot_offer_is_repeated() {
+    let mut world = World::with_voters(15, 3, NO_FAULTS);
     world.commit(40);
     let leader = world.leader().unwrap();
     let new = world.new_host();
@@ -308,12 +309,12 @@ fn an_offer_that_nobody_ever_answered_is_made_again() {
 }
 
 #[test]
-fn a_restart_brings_back_snapshot_and_tail() {
-    let mut world = World::grown(16, 3, CALM);
+fn restart_restores_the_snapshot_and_later_entries() {
+    let mut world = World::with_voters(16, 3, NO_FAULTS);
     world.commit(30);
     world.settle();
     world.run(1_000);
-    let before = world.done.len();
+    let before = world.committed_proposals.len();
     for id in world.ids() {
         world.crash(id);
     }
@@ -323,13 +324,13 @@ fn a_restart_brings_back_snapshot_and_tail() {
     world.settle();
     world.commit(3);
     world.settle();
-    assert_eq!(world.done.len(), before + 3);
-    assert_eq!(names(&world.members()).0, [1, 2, 3]);
+    assert_eq!(world.committed_proposals.len(), before + 3);
+    assert_eq!(member_ids(&world.members()).0, [1, 2, 3]);
 }
 
 #[test]
 fn a_broken_disk_is_an_error_and_not_a_panic() {
-    let mut world = World::grown(17, 3, CALM);
+    let mut world = World::with_voters(17, 3, NO_FAULTS);
     world.commit(30);
     world.settle();
     world.run(1_000);
@@ -339,7 +340,7 @@ fn a_broken_disk_is_an_error_and_not_a_panic() {
     assert_eq!(restore(whole.clone()), None);
     assert_eq!(restore(Default::default()), Some(RestoreError::NoVoter));
 
-    let entries: Vec<_> = whole.keys().filter(|key| matches!(key, Key::Entry(_))).collect();
+    let entries: Vec<_> = whole.keys().filter(|key| matches!(key, DiskKey::Entry(_))).collect();
     let (first, last) = (entries[0], entries[entries.len() - 1]);
     for key in whole.keys() {
         let mut cut = whole.clone();
@@ -355,8 +356,8 @@ fn a_broken_disk_is_an_error_and_not_a_panic() {
 }
 
 #[test]
-fn a_sole_voter_says_nothing_of_a_term_that_a_crash_could_take_back() {
-    let mut world = World::new(18, CALM);
+fn sole_voter_sends_nothing_before_its_term_is_durable() {
+    let mut world = World::new(18, NO_FAULTS);
     world.settle();
     world.add_learner();
     world.commit(2);
@@ -365,16 +366,16 @@ fn a_sole_voter_says_nothing_of_a_term_that_a_crash_could_take_back() {
     world.restart(V1);
     world.run(50);
     // The voter wins alone, and its vote for itself does not reach the disk.
-    world.faults = Faults { sync: 1_000_000, ..CALM };
-    world.run_until("a winner that waits for its disk", |world| world.voter(V1).leads());
-    let said = world.sent[&V1];
+    world.faults = Faults { sync: 1_000_000, ..NO_FAULTS };
+    world.run_until("a winner that waits for its disk", |world| world.voter(V1).is_raft_leader());
+    let sent_before = world.sent[&V1];
     world.run(1_000);
-    assert_eq!(world.sent[&V1], said);
+    assert_eq!(world.sent[&V1], sent_before);
 }
 
 #[test]
 fn a_sole_voter_that_was_unseated_writes_its_log_before_it_leads_again() {
-    let mut world = World::new(19, CALM);
+    let mut world = World::new(19, NO_FAULTS);
     world.settle();
     let learner = world.add_learner();
     world.settle();
@@ -384,21 +385,21 @@ fn a_sole_voter_that_was_unseated_writes_its_log_before_it_leads_again() {
     let message =
         VoterMessage { from: learner, to: V1, session: u64::MAX, number: 1, term: 9, body };
     world.input(V1, Input::Message { from: node_of(learner), message });
-    assert!(!world.voter(V1).leads());
+    assert!(!world.voter(V1).is_raft_leader());
     world.run(10_000);
     assert_eq!(world.hosts[&V1].failed, None);
-    assert!(!world.voter(V1).leads());
+    assert!(!world.voter(V1).is_raft_leader());
     world.crash(V1);
-    world.faults = CALM;
+    world.faults = NO_FAULTS;
     world.restart(V1);
     world.commit(1);
 }
 
 #[test]
-fn a_leader_that_the_last_step_left_out_steps_down() {
+fn leader_removed_by_the_joint_step_steps_down() {
     let mut left_out = 0;
     for seed in 0..30 {
-        let mut world = World::grown(seed, 3, CALM);
+        let mut world = World::with_voters(seed, 3, NO_FAULTS);
         let leader = world.leader().unwrap();
         let others: Vec<_> = world.ids().into_iter().filter(|id| *id != leader).collect();
         let (leaving, staying) = (others[0], others[1]);
@@ -412,9 +413,9 @@ fn a_leader_that_the_last_step_left_out_steps_down() {
         });
         world.crash(leader);
         world.run_until("a leader", |world| {
-            [leaving, staying, new].iter().any(|id| world.voter(*id).leads())
+            [leaving, staying, new].iter().any(|id| world.voter(*id).is_raft_leader())
         });
-        left_out += u32::from(world.voter(leaving).leads());
+        left_out += u32::from(world.voter(leaving).is_raft_leader());
         world.run(3_000);
         world.commit(2);
         world.settle();
@@ -426,7 +427,7 @@ fn a_leader_that_the_last_step_left_out_steps_down() {
 }
 
 #[test]
-fn a_long_sleep_is_not_made_up_for_tick_by_tick() {
+fn missed_ticks_are_not_all_replayed_after_a_long_sleep() {
     let config = VoterConfig::new(19);
     let mut voter = Voter::join(config, V1, node_of(V1), Instant::ZERO).unwrap();
     while voter.poll_output().is_some() {}
@@ -438,7 +439,8 @@ fn a_long_sleep_is_not_made_up_for_tick_by_tick() {
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let trace = |seed| {
-        let mut world = World::grown(seed, 3, Faults { loss: 5, delay: 60, sync: 60, ..CALM });
+        let mut world =
+            World::with_voters(seed, 3, Faults { loss: 5, delay: 60, sync: 60, ..NO_FAULTS });
         for round in 0..6 {
             world.run(700);
             let ids = world.ids();

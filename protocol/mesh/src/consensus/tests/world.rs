@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::super::*;
-use baton_base::disk::{Batch, Key, Token, Value};
+use baton_base::disk::{DiskKey, DiskValue, WriteBatch, WriteToken};
 use baton_base::id::{LogIndex, NodeId, Term, VoterId};
 use baton_base::machine::Machine;
 use baton_base::rng::Rng;
@@ -25,7 +25,7 @@ pub struct Faults {
     pub confirms_early: bool,
 }
 
-pub const CALM: Faults =
+pub const NO_FAULTS: Faults =
     Faults { loss: 0, delay: 5, sync: 5, fetch_loss: 0, confirms_early: false };
 
 #[derive(Clone, Debug)]
@@ -38,12 +38,12 @@ enum Event {
 
 /// State machine of the tests: a hash over all entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct State {
+pub struct LogDigest {
     pub applied: u64,
     digest: [u8; 32],
 }
 
-impl State {
+impl LogDigest {
     fn apply(&mut self, index: LogIndex, entry: &CommittedEntry) {
         let text = format!("{:?} {index} {entry:?}", self.digest);
         self.digest = *blake3::hash(text.as_bytes()).as_bytes();
@@ -60,14 +60,14 @@ impl State {
     }
 }
 
-pub struct Host {
+pub struct VoterHost {
     pub node: NodeId,
     pub voter: Option<Voter>,
-    farewell: Option<Farewell>,
-    pub disk: BTreeMap<Key, Value>,
-    unsynced: VecDeque<Batch>,
+    removed_voter: Option<RemovedVoter>,
+    pub disk: BTreeMap<DiskKey, DiskValue>,
+    unsynced: VecDeque<WriteBatch>,
     daemon_run: u64,
-    pub state: State,
+    pub state: LogDigest,
     pub failed: Option<String>,
 }
 
@@ -76,24 +76,24 @@ pub struct World {
     pub now: Instant,
     pub rng: Rng,
     pub faults: Faults,
-    pub hosts: BTreeMap<VoterId, Host>,
+    pub hosts: BTreeMap<VoterId, VoterHost>,
     queue: BTreeMap<(Instant, u64), Event>,
     sequence: u64,
     /// Directed pairs of nodes whose messages are lost.
     pub cut: BTreeSet<(NodeId, NodeId)>,
     /// Committed entries, as first handed out by any voter, and the state after each.
-    pub truth: BTreeMap<u64, (CommittedEntry, State)>,
+    pub history: BTreeMap<u64, (CommittedEntry, LogDigest)>,
     pub leaders: BTreeMap<Term, VoterId>,
     /// Index of each committed proposal, by handle.
-    pub done: BTreeMap<u64, LogIndex>,
-    pub rejected: BTreeMap<u64, Rejection>,
-    pub refused: Vec<VoterChangeError>,
+    pub committed_proposals: BTreeMap<u64, LogIndex>,
+    pub rejected: BTreeMap<u64, ProposalRejection>,
+    pub rejected_changes: Vec<VoterChangeError>,
     pub installs: u64,
     /// Number of snapshot requests that will get no answer.
     pub unanswered: u32,
     /// Messages sent by each voter.
     pub sent: BTreeMap<VoterId, u64>,
-    pub strangers: Vec<VoterId>,
+    pub unknown_voters: Vec<VoterId>,
     next_handle: u64,
     next_voter: u64,
     trace: blake3::Hasher,
@@ -106,7 +106,7 @@ pub fn node_of(voter: VoterId) -> NodeId {
 
 impl World {
     pub fn new(seed: u64, faults: Faults) -> Self {
-        let config = VoterConfig { seed, snapshot_every: 12, keep_behind: 4 };
+        let config = VoterConfig { seed, snapshot_interval: 12, retained_entries: 4 };
         Self::with_config(config, faults)
     }
 
@@ -119,15 +119,15 @@ impl World {
             queue: BTreeMap::new(),
             sequence: 0,
             cut: BTreeSet::new(),
-            truth: BTreeMap::new(),
+            history: BTreeMap::new(),
             leaders: BTreeMap::new(),
-            done: BTreeMap::new(),
+            committed_proposals: BTreeMap::new(),
             rejected: BTreeMap::new(),
-            refused: Vec::new(),
+            rejected_changes: Vec::new(),
             installs: 0,
             unanswered: 0,
             sent: BTreeMap::new(),
-            strangers: Vec::new(),
+            unknown_voters: Vec::new(),
             next_handle: 1,
             next_voter: 2,
             trace: blake3::Hasher::new(),
@@ -135,14 +135,14 @@ impl World {
         };
         let first = VoterId(1);
         let config = world.config.clone();
-        let voter = Voter::found(config, first, node_of(first), world.now, None).unwrap();
-        world.place(first, voter);
+        let voter = Voter::bootstrap(config, first, node_of(first), world.now, None).unwrap();
+        world.start_voter(first, voter);
         world
     }
 
     /// Creates a mesh of `size` voters that starts with one.
-    pub fn grown(seed: u64, size: usize, faults: Faults) -> Self {
-        let mut world = Self::new(seed, CALM);
+    pub fn with_voters(seed: u64, size: usize, faults: Faults) -> Self {
+        let mut world = Self::new(seed, NO_FAULTS);
         world.settle();
         world.grow(size);
         world.faults = faults;
@@ -156,22 +156,22 @@ impl World {
         self.replace(&new, &[]);
     }
 
-    fn place(&mut self, id: VoterId, voter: Voter) {
+    fn start_voter(&mut self, id: VoterId, voter: Voter) {
         let daemon_run = self.hosts.get(&id).map_or(0, |host| host.daemon_run) + 1;
-        let host = self.hosts.entry(id).or_insert_with(|| Host {
+        let host = self.hosts.entry(id).or_insert_with(|| VoterHost {
             node: node_of(id),
             voter: None,
-            farewell: None,
+            removed_voter: None,
             disk: BTreeMap::new(),
             unsynced: VecDeque::new(),
             daemon_run,
-            state: State::default(),
+            state: LogDigest::default(),
             failed: None,
         });
         host.daemon_run = daemon_run;
-        host.state = State::default();
+        host.state = LogDigest::default();
         host.voter = Some(voter);
-        self.follow_up(id);
+        self.drain_outputs(id);
         self.introduce();
     }
 
@@ -179,7 +179,7 @@ impl World {
     fn introduce(&mut self) {
         let all: BTreeMap<_, _> = self.hosts.iter().map(|(id, host)| (*id, host.node)).collect();
         for id in self.ids() {
-            self.input(id, Input::Introduce(all.clone()));
+            self.input(id, Input::VoterAddresses(all.clone()));
         }
     }
 
@@ -198,7 +198,7 @@ impl World {
 
     /// Returns the running leader with the highest term.
     pub fn leader(&self) -> Option<VoterId> {
-        let leads = |host: &Host| match host.voter.as_ref()?.role() {
+        let leads = |host: &VoterHost| match host.voter.as_ref()?.role() {
             VoterRole::Leader { term } => Some(term),
             _ => None,
         };
@@ -211,7 +211,7 @@ impl World {
         self.voter(self.leader().unwrap()).membership().clone()
     }
 
-    fn at(&mut self, delay: Duration, event: Event) {
+    fn schedule(&mut self, delay: Duration, event: Event) {
         self.sequence += 1;
         self.queue.insert((self.now.after(delay), self.sequence), event);
     }
@@ -222,15 +222,15 @@ impl World {
             return;
         };
         voter.handle(now, input);
-        self.follow_up(id);
+        self.drain_outputs(id);
     }
 
-    fn follow_up(&mut self, id: VoterId) {
+    fn drain_outputs(&mut self, id: VoterId) {
         while let Some(output) =
             self.hosts.get_mut(&id).unwrap().voter.as_mut().unwrap().poll_output()
         {
             self.trace.update(format!("{:?} {id} {output:?}\n", self.now).as_bytes());
-            self.carry_out(id, output);
+            self.perform(id, output);
         }
         let host = &self.hosts[&id];
         let (daemon_run, due) = (host.daemon_run, host.voter.as_ref().unwrap().poll_timeout());
@@ -238,33 +238,33 @@ impl World {
             |event| matches!(event, Event::Wake { voter, daemon_run: of } if *voter == id && *of == daemon_run),
         );
         if let (Some(due), false) = (due, armed) {
-            self.at(due.since(self.now), Event::Wake { voter: id, daemon_run });
+            self.schedule(due.since(self.now), Event::Wake { voter: id, daemon_run });
         }
     }
 
-    fn millis(&mut self, most: u64) -> Duration {
-        Duration::from_micros(200 + self.rng.below(most * 1000))
+    fn random_delay(&mut self, max_millis: u64) -> Duration {
+        Duration::from_micros(200 + self.rng.below(max_millis * 1000))
     }
 
-    fn carry_out(&mut self, id: VoterId, output: Output) {
+    fn perform(&mut self, id: VoterId, output: Output) {
         let daemon_run = self.hosts[&id].daemon_run;
         match output {
             Output::Persist(batch) => self.persist(id, batch),
             Output::Send { to, message } => self.send(id, to, message),
             Output::Committed { index, entry, handle } => {
                 if let Some(handle) = handle {
-                    self.done.insert(handle, index);
+                    self.committed_proposals.insert(handle, index);
                 }
                 self.committed(id, index, entry);
             }
-            Output::Install { index, snapshot, .. } => {
-                let state = State::from_bytes(&snapshot);
+            Output::InstallSnapshot { index, snapshot, .. } => {
+                let state = LogDigest::from_bytes(&snapshot);
                 assert_eq!(state.applied, index.0);
-                assert_eq!(state, self.truth[&index.0].1, "{id} installs what never was");
+                assert_eq!(state, self.history[&index.0].1, "{id} installs what never was");
                 self.hosts.get_mut(&id).unwrap().state = state;
                 self.installs += 1;
             }
-            Output::WantSnapshot { at } => {
+            Output::CreateSnapshot { at } => {
                 let state = self.hosts[&id].state;
                 assert_eq!(state.applied, at.0, "asked for another place than it has handed out");
                 if self.unanswered > 0 {
@@ -273,9 +273,12 @@ impl World {
                 }
                 self.input(id, Input::SnapshotReady { index: at, data: state.to_bytes() });
             }
-            Output::NeedSnapshot { from, index, hash, .. } => {
-                let delay = self.millis(self.faults.delay * 3);
-                self.at(delay, Event::Fetched { voter: id, daemon_run, from, index, hash: hash.0 });
+            Output::FetchSnapshot { from, index, hash, .. } => {
+                let delay = self.random_delay(self.faults.delay * 3);
+                self.schedule(
+                    delay,
+                    Event::Fetched { voter: id, daemon_run, from, index, hash: hash.0 },
+                );
             }
             Output::Role(VoterRole::Leader { term }) => {
                 let leader = *self.leaders.entry(term).or_insert(id);
@@ -285,8 +288,8 @@ impl World {
             Output::Rejected { handle, reason, .. } => {
                 self.rejected.insert(handle, reason);
             }
-            Output::Refused(refusal) => self.refused.push(refusal),
-            Output::Stranger { voter, .. } => self.strangers.push(voter),
+            Output::ChangeRejected(error) => self.rejected_changes.push(error),
+            Output::UnknownVoter { voter, .. } => self.unknown_voters.push(voter),
             Output::Failed(reason) => self.hosts.get_mut(&id).unwrap().failed = Some(reason),
         }
     }
@@ -296,17 +299,17 @@ impl World {
         assert_eq!(host.state.applied + 1, index.0, "{id} skips or repeats an entry");
         host.state.apply(index, &entry);
         let state = host.state;
-        let truth = self.truth.entry(index.0).or_insert((entry.clone(), state));
+        let truth = self.history.entry(index.0).or_insert((entry.clone(), state));
         assert_eq!(truth.0, entry, "{id} has another entry at {index}");
         assert_eq!(truth.1, state, "{id} came to {index} another way");
     }
 
-    fn persist(&mut self, id: VoterId, batch: Batch) {
+    fn persist(&mut self, id: VoterId, batch: WriteBatch) {
         let token = batch.token;
         let daemon_run = self.hosts[&id].daemon_run;
         self.hosts.get_mut(&id).unwrap().unsynced.push_back(batch);
-        let delay = self.millis(self.faults.sync);
-        self.at(delay, Event::Synced { voter: id, daemon_run });
+        let delay = self.random_delay(self.faults.sync);
+        self.schedule(delay, Event::Synced { voter: id, daemon_run });
         if self.faults.confirms_early {
             self.input(id, Input::Persisted(token));
         }
@@ -318,10 +321,10 @@ impl World {
         if self.rng.chance(self.faults.loss, 100) {
             return;
         }
-        let delay = self.millis(self.faults.delay);
+        let delay = self.random_delay(self.faults.delay);
         let to_voter = message.to;
         assert_eq!(node_of(to_voter), to);
-        self.at(delay, Event::Deliver { from, to: to_voter, message });
+        self.schedule(delay, Event::Deliver { from, to: to_voter, message });
     }
 
     /// Processes the next event if it is due before `end`.
@@ -333,21 +336,22 @@ impl World {
         let event = self.queue.remove(&(at, sequence)).unwrap();
         self.now = at;
         match event {
-            Event::Wake { voter, daemon_run } if self.lives(voter, daemon_run) => {
+            Event::Wake { voter, daemon_run } if self.is_running(voter, daemon_run) => {
                 self.input(voter, Input::Timeout);
             }
             Event::Deliver { from, to, message } if !self.cut.contains(&(from, node_of(to))) => {
-                let farewell = self.hosts.get_mut(&to).and_then(|host| host.farewell.as_mut());
-                match farewell.and_then(|it| it.answer(from, &message)) {
-                    Some(answer) => self.send(to, from, answer),
+                let removed_voter =
+                    self.hosts.get_mut(&to).and_then(|host| host.removed_voter.as_mut());
+                match removed_voter.and_then(|it| it.respond(from, &message)) {
+                    Some(response) => self.send(to, from, response),
                     None => self.input(to, Input::Message { from, message }),
                 }
             }
-            Event::Synced { voter, daemon_run } if self.lives(voter, daemon_run) => {
+            Event::Synced { voter, daemon_run } if self.is_running(voter, daemon_run) => {
                 self.synced(voter)
             }
             Event::Fetched { voter, daemon_run, from, index, hash }
-                if self.lives(voter, daemon_run) =>
+                if self.is_running(voter, daemon_run) =>
             {
                 self.fetched(voter, from, index, hash);
             }
@@ -356,7 +360,7 @@ impl World {
         true
     }
 
-    fn lives(&self, voter: VoterId, daemon_run: u64) -> bool {
+    fn is_running(&self, voter: VoterId, daemon_run: u64) -> bool {
         let host = &self.hosts[&voter];
         host.voter.is_some() && host.daemon_run == daemon_run
     }
@@ -365,7 +369,7 @@ impl World {
     fn synced(&mut self, id: VoterId) {
         let host = self.hosts.get_mut(&id).unwrap();
         let batch = host.unsynced.pop_front().unwrap();
-        let token: Token = batch.token;
+        let token: WriteToken = batch.token;
         write(&mut host.disk, batch);
         if !self.faults.confirms_early {
             self.input(id, Input::Persisted(token));
@@ -410,7 +414,7 @@ impl World {
                 voter.applied(),
                 host.failed,
                 voter.dropped(),
-                names(voter.membership()),
+                member_ids(voter.membership()),
             ),
             None => format!("{id}: down"),
         });
@@ -423,13 +427,13 @@ impl World {
         self.run_until("a settled mesh", |world| {
             let Some(leader) = world.leader() else { return false };
             let leader = world.voter(leader);
-            let last = world.truth.keys().last().copied().unwrap_or(0);
+            let last = world.history.keys().last().copied().unwrap_or(0);
             let live = |id: &VoterId| world.hosts.get(id).is_some_and(|host| host.voter.is_some());
             let members = leader.membership();
-            let level = |(id, _): (VoterId, NodeId)| {
+            let caught_up = |(id, _): (VoterId, NodeId)| {
                 !live(&id) || world.voter(id).applied() == leader.applied()
             };
-            leader.applied().0 == last && !members.is_joint() && members.all().all(level)
+            leader.applied().0 == last && !members.is_joint() && members.all().all(caught_up)
         });
     }
 
@@ -437,7 +441,7 @@ impl World {
         let host = self.hosts.get_mut(&id).unwrap();
         host.voter = None;
         host.unsynced.clear();
-        self.broken(id);
+        self.disconnect(id);
     }
 
     /// Crashes a voter after a random number of its oldest batches has reached the disk.
@@ -459,11 +463,11 @@ impl World {
             Err(RestoreError::NoVoter) => Voter::join(config, id, host.node, self.now).unwrap(),
             Err(error) => panic!("{id}: {error}"),
         };
-        self.place(id, voter);
+        self.start_voter(id, voter);
         self.reconnect(id);
     }
 
-    fn broken(&mut self, id: VoterId) {
+    fn disconnect(&mut self, id: VoterId) {
         let node = node_of(id);
         for other in self.ids() {
             if other != id {
@@ -493,7 +497,7 @@ impl World {
     /// Ends a removed voter, as its node would.
     pub fn retire(&mut self, id: VoterId) {
         let host = self.hosts.get_mut(&id).unwrap();
-        host.farewell = host.voter.take().map(Voter::farewell);
+        host.removed_voter = host.voter.take().map(Voter::into_removed);
     }
 
     pub fn isolate(&mut self, id: VoterId) {
@@ -533,7 +537,7 @@ impl World {
         self.run_until("a leader", |world| world.leader().is_some());
         let handle = self.propose_at(self.leader().unwrap());
         self.run(500);
-        self.done.contains_key(&handle)
+        self.committed_proposals.contains_key(&handle)
     }
 
     /// Creates a host that the leader does not know yet.
@@ -541,7 +545,7 @@ impl World {
         let id = VoterId(self.next_voter);
         self.next_voter += 1;
         let voter = Voter::join(self.config.clone(), id, node_of(id), self.now).unwrap();
-        self.place(id, voter);
+        self.start_voter(id, voter);
         id
     }
 
@@ -568,12 +572,12 @@ impl World {
     }
 }
 
-pub fn names(members: &VoterSet) -> (Vec<u64>, Vec<u64>, Vec<u64>) {
+pub fn member_ids(members: &VoterSet) -> (Vec<u64>, Vec<u64>, Vec<u64>) {
     let ids = |set: &BTreeMap<VoterId, NodeId>| set.keys().map(|id| id.0).collect();
     (ids(&members.voters), ids(&members.learners), ids(&members.outgoing))
 }
 
-fn write(disk: &mut BTreeMap<Key, Value>, batch: Batch) {
+fn write(disk: &mut BTreeMap<DiskKey, DiskValue>, batch: WriteBatch) {
     for (key, value) in batch.writes {
         match value {
             Some(value) => disk.insert(key, value),

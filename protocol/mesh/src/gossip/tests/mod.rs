@@ -5,7 +5,7 @@ mod net;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use crate::gossip::{Gossip, GossipMessage, Head, Input, Output};
+use crate::gossip::{Gossip, GossipMessage, Input, LogHead, Output};
 use crate::signed_header::SignedHeader;
 use baton_base::codec;
 use baton_base::id::{LogIndex, ReleaseId, Term};
@@ -15,24 +15,24 @@ use baton_base::time::Instant;
 
 use net::{Net, SECOND, node_id, release};
 
-fn head(index: u64) -> Head {
-    Head { index: LogIndex(index), term: Term(3), leader: Some(node_id(0)) }
+fn head(index: u64) -> LogHead {
+    LogHead { index: LogIndex(index), term: Term(3), leader: Some(node_id(0)) }
 }
 
 // --- spreading to all nodes ----------------------------------------------------------------------
 
 #[test]
-fn a_header_is_everywhere_after_a_few_round_trips_and_travels_less_than_twice_to_each() {
-    for (count, within) in [(20, 45), (200, 400)] {
+fn header_reaches_all_nodes_quickly_with_under_two_copies_each() {
+    for (count, limit_ms) in [(20, 45), (200, 400)] {
         let mut net = Net::linked(count, 1);
         net.run(3 * SECOND);
-        net.forget_counts();
+        net.reset_counts();
         net.feed(0, Input::Publish(release("web", 1, 1)));
         let took = net.run_until_all_have(1, 5 * SECOND).unwrap();
         net.run(SECOND);
         let (copies, lists) = (net.sent("headers"), net.sent("ids"));
         println!("{count} nodes: {took:?}, {copies} copies, {lists} lists");
-        assert!(took <= Duration::from_millis(within), "{took:?}");
+        assert!(took <= Duration::from_millis(limit_ms), "{took:?}");
         assert!((count - 1..2 * count).contains(&copies), "{copies}");
         // Each link carries one list, and a few more where a digest was quicker.
         assert!(lists <= net.links.len() * 2 * 3 / 2, "{lists}");
@@ -40,13 +40,13 @@ fn a_header_is_everywhere_after_a_few_round_trips_and_travels_less_than_twice_to
 }
 
 #[test]
-fn a_header_is_everywhere_within_seconds_though_a_fifth_of_all_messages_is_lost() {
+fn header_reaches_all_nodes_despite_20_percent_loss() {
     for count in [20, 200] {
         for seed in 0..5 {
             let mut net = Net::linked(count, seed);
             net.loss_percent = 20;
             net.run(3 * SECOND);
-            net.forget_counts();
+            net.reset_counts();
             net.feed(3, Input::Publish(release("web", 1, 1)));
             let took = net.run_until_all_have(1, 10 * SECOND).unwrap();
             let all = ["headers", "ids", "pull", "head"].map(|kind| net.sent(kind));
@@ -59,11 +59,11 @@ fn a_header_is_everywhere_within_seconds_though_a_fifth_of_all_messages_is_lost(
 }
 
 #[test]
-fn where_nothing_happens_a_neighbor_hears_a_digest_every_three_seconds_and_nothing_else() {
+fn idle_node_sends_only_a_digest_every_three_seconds() {
     let mut net = Net::linked(20, 2);
     net.feed(0, Input::Publish(release("web", 1, 1)));
     net.run(10 * SECOND);
-    net.forget_counts();
+    net.reset_counts();
     net.run(60 * SECOND);
     let digests = net.sent("digest");
     let all: usize = net.hosts.iter().flat_map(|host| host.sent.values()).sum();
@@ -73,11 +73,11 @@ fn where_nothing_happens_a_neighbor_hears_a_digest_every_three_seconds_and_nothi
 }
 
 #[test]
-fn in_a_crowd_a_neighbor_hears_a_digest_every_three_seconds_also_while_the_log_moves() {
+fn node_with_many_neighbors_sends_no_extra_digests_as_the_log_grows() {
     let mut net = Net::linked(40, 2);
     (0..40).for_each(|at| net.feed(at, Input::Head(head(0))));
     net.run(10 * SECOND);
-    net.forget_counts();
+    net.reset_counts();
     for index in 1..=60 {
         (0..40).for_each(|at| net.feed(at, Input::Head(head(index - at as u64 % 2))));
         net.run(SECOND);
@@ -88,10 +88,10 @@ fn in_a_crowd_a_neighbor_hears_a_digest_every_three_seconds_also_while_the_log_m
 }
 
 #[test]
-fn a_neighbor_that_says_something_else_hears_a_digest_each_second() {
+fn neighbor_with_a_different_digest_gets_one_each_second() {
     let mut victim = Victim::new();
     let mut digests = |theirs: [u8; 32]| {
-        victim.hears(GossipMessage::Digest(theirs, Head::default()));
+        victim.receive(GossipMessage::Digest(theirs, LogHead::default()));
         victim.sent.clear();
         for _ in 0..600 {
             victim.now = victim.now.after(SECOND / 10);
@@ -100,16 +100,16 @@ fn a_neighbor_that_says_something_else_hears_a_digest_each_second() {
         victim.drain();
         victim.sent.iter().filter(|it| matches!(it, GossipMessage::Digest(..))).count()
     };
-    let agreed = digests(super::header_store::HeaderStore::new(net::position_of).digest());
+    let agreed = digests(super::header_store::HeaderStore::new(net::parse_header).digest());
     let differ = digests([9; 32]);
     assert!((16..=20).contains(&agreed) && (50..=60).contains(&differ), "{agreed} {differ}");
 }
 
 #[test]
-fn the_head_of_the_log_is_known_everywhere_and_not_told_back() {
+fn log_head_reaches_all_nodes_and_is_not_echoed() {
     let mut net = Net::linked(20, 3);
     net.run(3 * SECOND);
-    net.forget_counts();
+    net.reset_counts();
     net.feed(0, Input::Head(head(7)));
     net.run(Duration::from_millis(45));
     assert!((1..20).all(|at| net.hosts[at].heads[&0] == head(7)));
@@ -122,11 +122,11 @@ fn the_head_of_the_log_is_known_everywhere_and_not_told_back() {
 
 /// The leader itself sends them the entries.
 #[test]
-fn that_the_log_moves_is_told_with_the_digests() {
+fn new_log_index_is_sent_only_with_digests() {
     let mut net = Net::linked(2, 4);
     net.feed(0, Input::Head(head(0)));
     net.run(SECOND);
-    net.forget_counts();
+    net.reset_counts();
     for index in 1..1000 {
         net.feed(0, Input::Head(head(index)));
         net.run(Duration::from_millis(1));
@@ -137,12 +137,12 @@ fn that_the_log_moves_is_told_with_the_digests() {
 }
 
 #[test]
-fn another_leader_is_told_at_once_and_fifty_times_a_second_at_most() {
+fn leader_change_is_announced_at_once_but_rate_limited() {
     let mut net = Net::linked(2, 4);
     net.run(SECOND);
-    net.forget_counts();
+    net.reset_counts();
     for term in 0..1000 {
-        net.feed(0, Input::Head(Head { term: Term(term), ..head(5) }));
+        net.feed(0, Input::Head(LogHead { term: Term(term), ..head(5) }));
         net.run(Duration::from_millis(1));
     }
     assert!((45..=51).contains(&net.hosts[0].sent["head"]), "{:?}", net.hosts[0].sent);
@@ -151,7 +151,7 @@ fn another_leader_is_told_at_once_and_fifty_times_a_second_at_most() {
 }
 
 #[test]
-fn two_halves_that_meet_again_know_what_both_know() {
+fn partitions_exchange_their_headers_after_reconnecting() {
     let mut net = Net::linked(20, 5);
     let across: Vec<_> = net.links.iter().copied().filter(|(a, b)| (*a < 7) != (*b < 7)).collect();
     for (a, b) in &across {
@@ -171,7 +171,7 @@ fn two_halves_that_meet_again_know_what_both_know() {
 }
 
 #[test]
-fn a_node_that_joins_by_one_neighbor_gets_all_there_is() {
+fn new_node_gets_all_headers_from_one_neighbor() {
     let mut net = Net::linked(3, 6);
     for service in 0..16 {
         for sequence in 0..60 {
@@ -188,7 +188,7 @@ fn a_node_that_joins_by_one_neighbor_gets_all_there_is() {
     let took = net.run_until_all_have(960, 30 * SECOND).unwrap();
     println!("960 headers in {took:?}");
     assert!(took < 8 * SECOND, "{took:?}");
-    assert!(net.hosts.iter().all(|host| host.scoldings.is_empty()));
+    assert!(net.hosts.iter().all(|host| host.violations.is_empty()));
 }
 
 #[test]
@@ -207,33 +207,33 @@ fn a_seed_gives_the_same_trace_each_time() {
 // --- headers that the owner refuses --------------------------------------------------------------
 
 #[test]
-fn what_was_refused_is_asked_for_ever_more_rarely_and_taken_once_it_is_good() {
+fn rejected_header_is_retried_with_backoff_until_accepted() {
     let mut net = Net::linked(5, 8);
-    net.hosts[4].refuses = true;
+    net.hosts[4].rejects_headers = true;
     let header = release("web", 1, 1);
     net.feed(0, Input::Publish(header.clone()));
     net.run(300 * SECOND);
-    assert!((4..=8).contains(&net.hosts[4].judged), "{} times", net.hosts[4].judged);
+    assert!((4..=8).contains(&net.hosts[4].verified), "{} times", net.hosts[4].verified);
     assert!(!net.has(4, header.id()));
     // For example, its roster was late.
-    net.hosts[4].refuses = false;
+    net.hosts[4].rejects_headers = false;
     net.run(320 * SECOND);
     assert!(net.has(4, header.id()));
 }
 
 #[test]
-fn a_joiner_that_could_not_judge_yet_has_the_header_some_seconds_later() {
+fn new_node_gets_a_header_seconds_after_first_rejecting_it() {
     let mut net = Net::linked(5, 9);
-    net.hosts[4].refuses = true;
+    net.hosts[4].rejects_headers = true;
     net.feed(0, Input::Publish(release("web", 1, 1)));
     net.run(SECOND);
-    net.hosts[4].refuses = false;
+    net.hosts[4].rejects_headers = false;
     assert!(net.run_until_all_have(1, 10 * SECOND).is_some());
 }
 
 /// All nodes keep the same headers, in whatever order they came, and nobody is sent what it has dropped.
 #[test]
-fn of_too_many_releases_all_nodes_keep_the_newest() {
+fn all_nodes_keep_the_newest_releases_when_over_the_limit() {
     let mut net = Net::linked(4, 11);
     let count = RELEASES_PER_SERVICE as u64 + 36;
     for step in 0..count {
@@ -247,14 +247,14 @@ fn of_too_many_releases_all_nodes_keep_the_newest() {
     for at in 0..4 {
         assert!(net.gossip(at).headers().keys().copied().eq(newest.iter().copied()), "{at}");
     }
-    net.forget_counts();
+    net.reset_counts();
     net.run(60 * SECOND);
     assert_eq!(net.sent("pull") + net.sent("headers") + net.sent("ids"), 0);
 }
 
 #[test]
 fn a_mesh_of_many_services_keeps_the_newest_of_each() {
-    let mut gossip = Gossip::new(1, net::position_of);
+    let mut gossip = Gossip::new(1, net::parse_header);
     for sequence in 0..60 {
         for service in 0..20 {
             let header = release(&format!("s{service}"), sequence, 1);
@@ -277,18 +277,18 @@ struct Victim {
     now: Instant,
     received: usize,
     sent: Vec<GossipMessage>,
-    scoldings: Vec<String>,
+    violations: Vec<String>,
 }
 
 impl Victim {
     fn new() -> Self {
-        let mut gossip = Gossip::new(1, net::position_of);
+        let mut gossip = Gossip::new(1, net::parse_header);
         gossip.handle(Instant::ZERO, Input::Up { node: node_id(1) });
-        let (sent, scoldings) = (Vec::new(), Vec::new());
-        Self { gossip, now: Instant::ZERO, received: 0, sent, scoldings }
+        let (sent, violations) = (Vec::new(), Vec::new());
+        Self { gossip, now: Instant::ZERO, received: 0, sent, violations }
     }
 
-    fn hears(&mut self, message: GossipMessage) {
+    fn receive(&mut self, message: GossipMessage) {
         self.gossip.handle(self.now, Input::Message { from: node_id(1), message });
         self.drain();
     }
@@ -302,8 +302,8 @@ impl Victim {
                     let verdict = Input::Verdict { release: header.id(), keep: false };
                     self.gossip.handle(self.now, verdict);
                 }
-                Output::Ahead { .. } => {}
-                Output::Misbehaved { reason, .. } => self.scoldings.push(reason),
+                Output::NeighborHead { .. } => {}
+                Output::Misbehaved { reason, .. } => self.violations.push(reason),
             }
         }
     }
@@ -314,16 +314,16 @@ impl Victim {
 }
 
 #[test]
-fn a_flood_is_cut_off_and_said_once() {
+fn flood_is_cut_off_and_reported_once() {
     let mut victim = Victim::new();
     for sequence in 0..10_000 {
-        victim.hears(GossipMessage::Headers(vec![release("web", sequence, 1)]));
+        victim.receive(GossipMessage::Headers(vec![release("web", sequence, 1)]));
     }
     assert!(victim.received <= 100, "{}", victim.received);
-    assert_eq!(victim.scoldings.len(), 1);
+    assert_eq!(victim.violations.len(), 1);
     // The next window has begun.
     victim.now = Instant::ZERO.after(6 * SECOND);
-    victim.hears(GossipMessage::Headers(vec![release("late", 1, 1)]));
+    victim.receive(GossipMessage::Headers(vec![release("late", 1, 1)]));
     assert!(victim.received > 50);
 }
 
@@ -339,42 +339,42 @@ fn lists_and_headers_over_the_limit_are_refused() {
         GossipMessage::Headers(vec![garbage]),
     ] {
         let mut victim = Victim::new();
-        victim.hears(message);
-        assert_eq!((victim.received, victim.scoldings.len()), (0, 1));
+        victim.receive(message);
+        assert_eq!((victim.received, victim.violations.len()), (0, 1));
         assert!(victim.sent.iter().all(|it| matches!(it, GossipMessage::Digest(..))));
     }
 }
 
 /// Made-up ids cost one request, not one each time they are named.
 #[test]
-fn made_up_ids_are_asked_for_in_bounds() {
+fn requests_for_made_up_ids_are_bounded() {
     let mut victim = Victim::new();
     for round in 0..1000u32 {
         let id = |at: u32| ReleaseId(*blake3::hash(&(round * 1000 + at).to_le_bytes()).as_bytes());
-        victim.hears(GossipMessage::Ids((0..1000).map(id).collect()));
+        victim.receive(GossipMessage::Ids((0..1000).map(id).collect()));
     }
     assert!(victim.bytes_sent() < 20_000, "{}", victim.bytes_sent());
 }
 
 #[test]
-fn a_short_question_does_not_get_endless_answers() {
+fn response_bytes_are_rate_limited() {
     let mut victim = Victim::new();
     let header = release("web", 1, MANIFEST_PIECES_MAX);
     victim.gossip.handle(Instant::ZERO, Input::Publish(header.clone()));
     for _ in 0..3 {
-        victim.hears(GossipMessage::Pull(vec![header.id(); 256]));
+        victim.receive(GossipMessage::Pull(vec![header.id(); 256]));
     }
     assert!(victim.bytes_sent() < 20 * 1024 * 1024, "{}", victim.bytes_sent());
 }
 
 #[test]
-fn the_largest_headers_travel_in_frames_that_are_read() {
+fn largest_headers_fit_into_control_frames() {
     let mut victim = Victim::new();
     let headers: Vec<_> = (0..20).map(|it| release("web", it, MANIFEST_PIECES_MAX)).collect();
     for header in &headers {
         victim.gossip.handle(Instant::ZERO, Input::Publish(header.clone()));
     }
-    victim.hears(GossipMessage::Pull(headers.iter().map(SignedHeader::id).collect()));
+    victim.receive(GossipMessage::Pull(headers.iter().map(SignedHeader::id).collect()));
     // A node puts one byte before each message.
     let frames = victim.sent.iter().map(|message| codec::encode(message).len() + 1);
     assert!(frames.max().unwrap() <= CONTROL_FRAME_BYTES_MAX);
@@ -387,8 +387,8 @@ fn the_largest_headers_travel_in_frames_that_are_read() {
 }
 
 #[test]
-fn a_stranger_is_not_listened_to() {
-    let mut gossip = Gossip::new(1, net::position_of);
+fn message_from_a_non_neighbor_is_ignored() {
+    let mut gossip = Gossip::new(1, net::parse_header);
     let message = GossipMessage::Headers(vec![release("web", 1, 1)]);
     gossip.handle(Instant::ZERO, Input::Message { from: node_id(9), message });
     assert_eq!(gossip.poll_output(), None);

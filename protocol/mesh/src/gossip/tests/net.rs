@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::chunk::ChunkRef;
-use crate::gossip::{Gossip, GossipMessage, Head, Input, Output};
+use crate::gossip::{Gossip, GossipMessage, Input, LogHead, Output};
 use crate::signed_header::{ReleaseSignature, SignedHeader};
 use crate::trust::credential::SignedCredential;
 use crate::trust::key::Signature;
@@ -25,7 +25,7 @@ pub(super) fn node_id(at: usize) -> NodeId {
 /// Stand-in for the header of a release.
 type Header = (ServiceName, Sequence, Vec<ChunkRef>);
 
-pub(super) fn position_of(signed: &SignedHeader) -> Option<(ServiceName, Sequence)> {
+pub(super) fn parse_header(signed: &SignedHeader) -> Option<(ServiceName, Sequence)> {
     codec::decode::<Header>(&signed.bytes).ok().map(|(service, sequence, _)| (service, sequence))
 }
 
@@ -44,10 +44,10 @@ pub(super) struct Host {
     gossip: Option<Gossip>,
     /// Number of messages sent, by kind.
     pub(super) sent: BTreeMap<&'static str, usize>,
-    pub(super) judged: usize,
-    pub(super) refuses: bool,
-    pub(super) heads: BTreeMap<usize, Head>,
-    pub(super) scoldings: Vec<String>,
+    pub(super) verified: usize,
+    pub(super) rejects_headers: bool,
+    pub(super) heads: BTreeMap<usize, LogHead>,
+    pub(super) violations: Vec<String>,
 }
 
 pub(super) struct Net {
@@ -65,7 +65,7 @@ impl Net {
     pub(super) fn new(count: usize, seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let mut host =
-            || Host { gossip: Some(Gossip::new(rng.next_u64(), position_of)), ..Host::default() };
+            || Host { gossip: Some(Gossip::new(rng.next_u64(), parse_header)), ..Host::default() };
         let hosts = (0..count).map(|_| host()).collect();
         Self {
             now: Instant::ZERO,
@@ -83,20 +83,20 @@ impl Net {
     pub(super) fn linked(count: usize, seed: u64) -> Self {
         let mut net = Self::new(count, seed);
         let all = (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b)));
-        let links: BTreeSet<_> = if count <= 64 { all.collect() } else { net.circles(count) };
+        let links: BTreeSet<_> = if count <= 64 { all.collect() } else { net.ring_links(count) };
         for (a, b) in links {
             net.link(a, b);
         }
         net
     }
 
-    fn circles(&mut self, count: usize) -> BTreeSet<(usize, usize)> {
+    fn ring_links(&mut self, count: usize) -> BTreeSet<(usize, usize)> {
         let mut links = BTreeSet::new();
-        let mut circle: Vec<_> = (0..count).collect();
+        let mut ring: Vec<_> = (0..count).collect();
         for _ in 0..14 {
-            self.rng.shuffle(&mut circle);
-            let next = circle.iter().cycle().skip(1);
-            links.extend(circle.iter().zip(next).map(|(a, b)| (*a.min(b), *a.max(b))));
+            self.rng.shuffle(&mut ring);
+            let next = ring.iter().cycle().skip(1);
+            links.extend(ring.iter().zip(next).map(|(a, b)| (*a.min(b), *a.max(b))));
         }
         links
     }
@@ -127,16 +127,16 @@ impl Net {
 
     fn perform(&mut self, at: usize, output: Output) {
         match output {
-            Output::Send { to, message } => self.send(at, number_of(to), message),
+            Output::Send { to, message } => self.send(at, host_index(to), message),
             Output::Received { header, .. } => {
-                self.hosts[at].judged += 1;
-                let (release, keep) = (header.id(), !self.hosts[at].refuses);
+                self.hosts[at].verified += 1;
+                let (release, keep) = (header.id(), !self.hosts[at].rejects_headers);
                 self.feed(at, Input::Verdict { release, keep });
             }
-            Output::Ahead { node, head } => {
-                self.hosts[at].heads.insert(number_of(node), head);
+            Output::NeighborHead { node, head } => {
+                self.hosts[at].heads.insert(host_index(node), head);
             }
-            Output::Misbehaved { reason, .. } => self.hosts[at].scoldings.push(reason),
+            Output::Misbehaved { reason, .. } => self.hosts[at].violations.push(reason),
         }
     }
 
@@ -193,12 +193,12 @@ impl Net {
         self.hosts.iter().filter_map(|host| host.sent.get(kind)).sum()
     }
 
-    pub(super) fn forget_counts(&mut self) {
+    pub(super) fn reset_counts(&mut self) {
         self.hosts.iter_mut().for_each(|host| host.sent.clear());
     }
 }
 
-fn number_of(node: NodeId) -> usize {
+fn host_index(node: NodeId) -> usize {
     let bytes: [u8; 8] = node.0[..8].try_into().unwrap();
     usize::try_from(u64::from_le_bytes(bytes)).unwrap()
 }

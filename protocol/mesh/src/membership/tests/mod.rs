@@ -16,16 +16,16 @@ use net::{Net, SECOND, address, node_id, roster, shared};
 const NEIGHBORS_MAX: usize = 32;
 
 #[test]
-fn twenty_that_start_at_once_make_a_full_mesh_by_one_dial_for_each_link() {
+fn twenty_nodes_form_a_full_mesh_with_one_dial_per_link() {
     let mut net = Net::started(&roster(20, 3), 1);
     net.run(10 * SECOND);
     assert_eq!(net.links.len(), 190);
-    assert_eq!((net.dials(), net.doubles), (190, 0));
+    assert_eq!((net.dials(), net.duplicate_dials), (190, 0));
 }
 
 /// Once all connections are open, none needs to be dialed or closed any more.
 #[test]
-fn a_calm_mesh_stays_as_it_is() {
+fn idle_mesh_keeps_its_connections() {
     for count in [20, 200] {
         let mut net = Net::started(&roster(count, 4), 2);
         net.run(20 * SECOND);
@@ -37,7 +37,7 @@ fn a_calm_mesh_stays_as_it_is() {
 }
 
 #[test]
-fn two_hundred_have_some_thirty_neighbors_each_in_whatever_zones() {
+fn nodes_of_a_large_mesh_have_about_thirty_neighbors_for_any_zone_count() {
     for zones in [1, 2, 3, 5, 10, 40, 200] {
         let mut net = Net::started(&roster(200, zones), 3);
         net.run(5 * SECOND);
@@ -48,14 +48,14 @@ fn two_hundred_have_some_thirty_neighbors_each_in_whatever_zones() {
         assert!(least >= NEIGHBORS_MIN && most <= NEIGHBORS_MAX, "{least} to {most}");
         assert!((0..5).all(|voter| others(voter) <= NEIGHBORS_MAX));
         assert!((0..5).all(|a| (a + 1..5).all(|b| net.links.contains(&(a, b)))), "voters");
-        assert!(net.is_whole(|_| true));
+        assert!(net.is_connected(|_| true));
         assert!(net.dials() <= net.links.len() * 11 / 10, "{} dials", net.dials());
     }
 }
 
 /// The meshes are so small that the same nodes are next to each other on several circles.
 #[test]
-fn a_mesh_just_too_large_to_be_a_full_one_has_no_fewer_neighbors() {
+fn mesh_just_above_the_full_mesh_limit_keeps_the_neighbor_minimum() {
     for (count, zones) in [(65, 1), (65, 3), (66, 30), (70, 2), (80, 1), (100, 5)] {
         let mut net = Net::started(&roster(count, zones), 3);
         net.run(5 * SECOND);
@@ -68,7 +68,7 @@ fn a_mesh_just_too_large_to_be_a_full_one_has_no_fewer_neighbors() {
 
 /// All nodes are connected to the leader. If it were near to all, it would have to pass everything on to all of them.
 #[test]
-fn the_leader_is_near_to_no_more_than_others_and_both_ends_say_so() {
+fn leader_has_no_extra_neighbors_and_both_ends_agree() {
     for (count, zones) in [(65, 1), (66, 30), (70, 2), (100, 3)] {
         let mut net = Net::started(&roster(count, zones), 3);
         let leader = 7;
@@ -86,13 +86,13 @@ fn the_leader_is_near_to_no_more_than_others_and_both_ends_say_so() {
 }
 
 #[test]
-fn who_is_near_changes_with_the_roster() {
+fn neighbors_change_with_the_roster() {
     let mut net = Net::started(&roster(100, 3), 3);
-    net.tell_all(&roster(64, 3));
+    net.set_roster(&roster(64, 3));
     net.run(5 * SECOND);
     let all_but = |at: usize| (0..64).filter(move |other| *other != at);
     assert!((0..64).all(|at| all_but(at).all(|other| net.hosts[at].near.contains(&other))));
-    net.tell_all(&roster(100, 3));
+    net.set_roster(&roster(100, 3));
     net.run(5 * SECOND);
     for (at, host) in net.hosts.iter().enumerate() {
         assert!((NEIGHBORS_MIN..=NEIGHBORS_MAX + 4).contains(&host.near.len()), "{at}");
@@ -101,7 +101,7 @@ fn who_is_near_changes_with_the_roster() {
 }
 
 #[test]
-fn who_is_near_is_agreed_on_though_the_roster_comes_to_one_sooner_than_to_another() {
+fn nodes_agree_on_neighbors_when_rosters_arrive_at_different_times() {
     let mut net = Net::new(100, 3);
     let mut rng = Rng::new(1);
     for members in [70, 100, 66, 90] {
@@ -129,7 +129,7 @@ fn who_is_near_is_agreed_on_though_the_roster_comes_to_one_sooner_than_to_anothe
 }
 
 #[test]
-fn a_member_that_is_removed_does_not_come_near() {
+fn removed_member_does_not_become_a_neighbor() {
     let mut membership = Membership::new(node_id(0), 1);
     let mut outputs = |input: Input| {
         membership.handle(Instant::ZERO, input);
@@ -156,7 +156,7 @@ fn a_member_that_is_removed_does_not_come_near() {
 }
 
 #[test]
-fn who_stands_elsewhere_than_was_known_is_near_anew() {
+fn neighbor_is_reported_again_when_its_zone_changes() {
     let mut membership = Membership::new(node_id(0), 1);
     let mut near = |input: Input| {
         membership.handle(Instant::ZERO, input);
@@ -178,11 +178,12 @@ fn who_stands_elsewhere_than_was_known_is_near_anew() {
 }
 
 #[test]
-fn neighbors_are_mostly_of_the_own_zone_and_every_zone_is_linked_to_every_other() {
+fn most_links_stay_within_a_zone_and_all_zones_are_linked() {
     let mut net = Net::started(&roster(200, 4), 4);
     net.run(20 * SECOND);
-    let own = net.links.iter().filter(|(a, b)| a % 4 == b % 4).count() * 100 / net.links.len();
-    assert!((60..75).contains(&own), "{own} % of the links are within a zone");
+    let same_zone =
+        net.links.iter().filter(|(a, b)| a % 4 == b % 4).count() * 100 / net.links.len();
+    assert!((60..75).contains(&same_zone), "{same_zone} % of the links are within a zone");
     for (a, b) in [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)] {
         let across = net.links.iter().filter(|(x, y)| [(a, b), (b, a)].contains(&(x % 4, y % 4)));
         assert!(across.count() > 20);
@@ -190,7 +191,7 @@ fn neighbors_are_mostly_of_the_own_zone_and_every_zone_is_linked_to_every_other(
 }
 
 #[test]
-fn a_mesh_that_has_just_lost_a_third_of_its_nodes_still_hangs_together() {
+fn mesh_stays_connected_after_losing_a_third_of_its_nodes() {
     for seed in 0..20 {
         let mut net = Net::started(&roster(200, 4), 5);
         net.run(5 * SECOND);
@@ -199,13 +200,13 @@ fn a_mesh_that_has_just_lost_a_third_of_its_nodes_still_hangs_together() {
         for at in &hosts[..60] {
             net.crash(*at);
         }
-        assert!(net.is_whole(|at| net.hosts[at].membership.is_some()), "seed {seed}");
+        assert!(net.is_connected(|at| net.hosts[at].membership.is_some()), "seed {seed}");
     }
 }
 
 /// A node that is down for long is dialed now and then, and is back in the mesh soon after it is up.
 #[test]
-fn the_down_are_dialed_rarely_and_never_given_up() {
+fn dead_node_is_dialed_rarely_but_indefinitely() {
     let mut net = Net::started(&roster(20, 3), 6);
     net.run(10 * SECOND);
     net.crash(7);
@@ -220,7 +221,7 @@ fn the_down_are_dialed_rarely_and_never_given_up() {
 }
 
 #[test]
-fn a_partition_heals_within_the_longest_pause() {
+fn partition_heals_within_the_maximum_backoff() {
     for count in [20, 200] {
         let mut net = Net::started(&roster(count, 4), 7);
         net.run(10 * SECOND);
@@ -244,15 +245,15 @@ fn one_bootstrap_address_is_enough_to_join() {
     net.run(2 * SECOND);
     assert_eq!(net.neighbors(19), vec![4]);
     // The node is accepted as a member.
-    net.tell_all(&roster(20, 3));
+    net.set_roster(&roster(20, 3));
     net.run(5 * SECOND);
     assert_eq!(net.neighbors(19).len(), 19);
-    assert_eq!((net.doubles, net.hosts[19].own_dials), (0, 1));
+    assert_eq!((net.duplicate_dials, net.hosts[19].self_dials), (0, 1));
 }
 
 /// Two candidates that found only each other must go on dialing.
 #[test]
-fn a_candidate_goes_on_until_it_has_tried_all_bootstrap_addresses() {
+fn joining_node_keeps_dialing_all_bootstrap_addresses() {
     let mut net = Net::new(3, 9);
     for at in [0, 1] {
         net.start(at);
@@ -266,7 +267,7 @@ fn a_candidate_goes_on_until_it_has_tried_all_bootstrap_addresses() {
 }
 
 #[test]
-fn the_address_book_leads_back_when_every_bootstrap_address_is_gone() {
+fn node_reconnects_from_its_address_book_without_bootstrap_addresses() {
     let mut net = Net::started(&roster(200, 3), 10);
     net.run(30 * SECOND);
     net.crash(11);
@@ -276,7 +277,7 @@ fn the_address_book_leads_back_when_every_bootstrap_address_is_gone() {
     let book = net.hosts[11].book.clone().unwrap();
     net.start(11);
     net.feed(11, Input::Bootstrap(vec!["gone:1".parse().unwrap()]));
-    net.feed(11, Input::Remembered(book));
+    net.feed(11, Input::RestoreAddressBook(book));
     let before = net.hosts[11].dials;
     net.run(3 * SECOND);
     assert!(!net.neighbors(11).is_empty());
@@ -284,16 +285,16 @@ fn the_address_book_leads_back_when_every_bootstrap_address_is_gone() {
 }
 
 #[test]
-fn a_book_that_is_damaged_is_as_good_as_none() {
+fn corrupt_address_book_is_ignored() {
     let mut membership = Membership::new(node_id(0), 1);
     for book in [vec![], vec![1, 255, 255], b"\x01garbage".to_vec()] {
-        membership.handle(Instant::ZERO, Input::Remembered(book));
+        membership.handle(Instant::ZERO, Input::RestoreAddressBook(book));
     }
     assert_eq!(membership.poll_output(), None);
 }
 
 #[test]
-fn the_removed_are_hung_up_on_and_not_dialed_again() {
+fn removed_member_is_disconnected_and_not_dialed_again() {
     let mut net = Net::started(&roster(20, 3), 11);
     net.run(10 * SECOND);
     let rest = roster(19, 3);
@@ -308,7 +309,7 @@ fn the_removed_are_hung_up_on_and_not_dialed_again() {
 }
 
 #[test]
-fn a_mesh_that_grows_beyond_a_full_one_leaves_the_links_that_it_needs_no_more() {
+fn growing_mesh_closes_unneeded_links() {
     let mut net = Net::started(&roster(60, 3), 12);
     net.run(10 * SECOND);
     assert_eq!(net.links.len(), 60 * 59 / 2);
@@ -316,15 +317,15 @@ fn a_mesh_that_grows_beyond_a_full_one_leaves_the_links_that_it_needs_no_more() 
         net.hosts.push(net::Host::default());
         net.start(at);
     }
-    net.tell_all(&roster(200, 3));
+    net.set_roster(&roster(200, 3));
     net.run(60 * SECOND);
     let most = (5..200).map(|at| net.neighbors(at).len()).max().unwrap();
     assert!(most <= NEIGHBORS_MAX, "{most}");
-    assert!(net.is_whole(|_| true));
+    assert!(net.is_connected(|_| true));
 }
 
 #[test]
-fn all_two_hundred_are_connected_to_whoever_leads() {
+fn all_nodes_connect_to_the_current_leader() {
     let mut net = Net::started(&roster(200, 3), 13);
     net.run(10 * SECOND);
     for leader in [2, 4] {
@@ -339,12 +340,12 @@ fn all_two_hundred_are_connected_to_whoever_leads() {
 }
 
 #[test]
-fn who_is_not_heard_is_silent_though_connected() {
+fn connected_node_that_sends_nothing_counts_as_unreachable() {
     let mut net = Net::started(&roster(3, 1), 14);
     net.run(10 * SECOND);
     let is_heard = |net: &Net| {
         let membership = net.hosts[0].membership.as_ref().unwrap();
-        membership.links.get(&node_id(1)).is_some_and(|link| membership.is_heard(link))
+        membership.links.get(&node_id(1)).is_some_and(|link| membership.is_alive(link))
     };
     assert!(is_heard(&net));
     net.hosts[1].mute = true;
@@ -362,7 +363,7 @@ fn who_is_not_heard_is_silent_though_connected() {
 
 /// A connection that is closed as soon as it opens must not be opened four times a second.
 #[test]
-fn who_hangs_up_at_once_is_dialed_ever_more_rarely() {
+fn node_that_disconnects_at_once_is_dialed_with_backoff() {
     let mut membership = Membership::new(node_id(0), 1);
     membership.handle(Instant::ZERO, Input::Roster(shared(&roster(2, 1))));
     let mut dials = 0;

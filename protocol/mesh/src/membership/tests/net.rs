@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::membership::{
-    Address, ConnectionCommand, ConnectionEvent, Input, Membership, Output, Roster, RosterEntry,
+    ConnectionCommand, ConnectionEvent, Input, Membership, NodeAddress, Output, Roster, RosterEntry,
 };
 use baton_base::id::NodeId;
 use baton_base::level::Level;
@@ -19,7 +19,7 @@ pub(super) fn node_id(at: usize) -> NodeId {
     NodeId(*blake3::hash(&at.to_le_bytes()).as_bytes())
 }
 
-pub(super) fn address(at: usize) -> Address {
+pub(super) fn address(at: usize) -> NodeAddress {
     format!("host{at}:7400").parse().unwrap()
 }
 
@@ -39,8 +39,8 @@ pub(super) fn roster(count: usize, zones: usize) -> Vec<RosterEntry> {
 }
 
 enum Event {
-    Dialed { from: usize, daemon_run: u32, to: Address, expect: Option<NodeId> },
-    Beat,
+    Dialed { from: usize, daemon_run: u32, to: NodeAddress, expect: Option<NodeId> },
+    Heartbeat,
 }
 
 #[derive(Default)]
@@ -49,7 +49,7 @@ pub(super) struct Host {
     pub(super) book: Option<Vec<u8>>,
     pub(super) writes: usize,
     pub(super) dials: usize,
-    pub(super) own_dials: usize,
+    pub(super) self_dials: usize,
     pub(super) mute: bool,
     /// Neighbors that the membership has reported as near.
     pub(super) near: BTreeSet<usize>,
@@ -64,7 +64,7 @@ pub(super) struct Net {
     pub(super) hang_ups: Vec<(usize, usize)>,
     pub(super) split_at: Option<usize>,
     pub(super) trace: Vec<String>,
-    pub(super) doubles: usize,
+    pub(super) duplicate_dials: usize,
     queue: BTreeMap<(Instant, u64), Event>,
     number: u64,
     rng: Rng,
@@ -79,12 +79,12 @@ impl Net {
             hang_ups: Vec::new(),
             split_at: None,
             trace: Vec::new(),
-            doubles: 0,
+            duplicate_dials: 0,
             queue: BTreeMap::new(),
             number: 0,
             rng: Rng::new(seed),
         };
-        net.after(SECOND, Event::Beat);
+        net.schedule(SECOND, Event::Heartbeat);
         net
     }
 
@@ -94,7 +94,7 @@ impl Net {
         for at in 0..roster.len() {
             net.start(at);
         }
-        net.tell_all(roster);
+        net.set_roster(roster);
         net
     }
 
@@ -114,7 +114,7 @@ impl Net {
         }
     }
 
-    pub(super) fn tell_all(&mut self, roster: &[RosterEntry]) {
+    pub(super) fn set_roster(&mut self, roster: &[RosterEntry]) {
         for at in 0..self.hosts.len() {
             self.feed(at, Input::Roster(shared(roster)));
         }
@@ -135,17 +135,17 @@ impl Net {
         match output {
             Output::Connection(ConnectionCommand::Dial { address, expect }) => {
                 self.hosts[at].dials += 1;
-                self.hosts[at].own_dials += usize::from(address == self::address(at));
+                self.hosts[at].self_dials += usize::from(address == self::address(at));
                 let delay = Duration::from_millis(5 + self.rng.below(100));
                 let daemon_run = self.hosts[at].daemon_run;
-                self.after(delay, Event::Dialed { from: at, daemon_run, to: address, expect });
+                self.schedule(delay, Event::Dialed { from: at, daemon_run, to: address, expect });
             }
             Output::Connection(ConnectionCommand::HangUp { node, .. }) => {
                 let other = self.host(node);
                 self.hang_ups.push((at, other));
                 self.cut(at.min(other), at.max(other));
             }
-            Output::Remember(book) => {
+            Output::SaveAddressBook(book) => {
                 self.hosts[at].book = Some(book);
                 self.hosts[at].writes += 1;
             }
@@ -169,7 +169,7 @@ impl Net {
         (0..self.hosts.len()).find(|host| node_id(*host) == node).unwrap()
     }
 
-    fn after(&mut self, delay: Duration, event: Event) {
+    fn schedule(&mut self, delay: Duration, event: Event) {
         self.number += 1;
         self.queue.insert((self.now.after(delay), self.number), event);
     }
@@ -195,7 +195,7 @@ impl Net {
         }
     }
 
-    fn dialed(&mut self, from: usize, to: Address, expect: Option<NodeId>) {
+    fn complete_dial(&mut self, from: usize, to: NodeAddress, expect: Option<NodeId>) {
         let target = (0..self.hosts.len()).find(|at| address(*at) == to);
         let target = target.filter(|at| {
             let right = expect.is_none_or(|node| node == node_id(*at));
@@ -216,7 +216,7 @@ impl Net {
             );
         }
         if !self.links.insert((from.min(target), from.max(target))) {
-            self.doubles += 1;
+            self.duplicate_dials += 1;
             return self.feed(from, Input::Connection(ConnectionEvent::DialFailed { address: to }));
         }
         let (here, there) = (node_id(from), node_id(target));
@@ -240,15 +240,15 @@ impl Net {
         self.feed(from, Input::Admitted { node: there });
     }
 
-    fn beat(&mut self) {
+    fn send_heartbeats(&mut self) {
         for (a, b) in self.links.clone() {
             for (from, to) in [(a, b), (b, a)] {
                 if !self.hosts[from].mute {
-                    self.feed(to, Input::Heard { node: node_id(from) });
+                    self.feed(to, Input::FrameReceived { node: node_id(from) });
                 }
             }
         }
-        self.after(SECOND, Event::Beat);
+        self.schedule(SECOND, Event::Heartbeat);
     }
 
     pub(super) fn run(&mut self, time: Duration) {
@@ -268,10 +268,10 @@ impl Net {
                 match self.queue.remove(&key).unwrap() {
                     Event::Dialed { from, daemon_run, to, expect } => {
                         if self.hosts[from].daemon_run == daemon_run {
-                            self.dialed(from, to, expect);
+                            self.complete_dial(from, to, expect);
                         }
                     }
-                    Event::Beat => self.beat(),
+                    Event::Heartbeat => self.send_heartbeats(),
                 }
             } else if let Some((_, at)) = wake {
                 self.feed(at, Input::Timeout);
@@ -292,9 +292,9 @@ impl Net {
         self.hosts.iter().map(|host| host.dials).sum()
     }
 
-    /// Returns whether the hosts for which `counts` holds are all connected, directly or through each other.
-    pub(super) fn is_whole(&self, counts: impl Fn(usize) -> bool) -> bool {
-        let all: BTreeSet<_> = (0..self.hosts.len()).filter(|at| counts(*at)).collect();
+    /// Returns whether the hosts for which `include` holds are all connected, directly or through each other.
+    pub(super) fn is_connected(&self, include: impl Fn(usize) -> bool) -> bool {
+        let all: BTreeSet<_> = (0..self.hosts.len()).filter(|at| include(*at)).collect();
         let mut reached: BTreeSet<usize> = all.first().copied().into_iter().collect();
         let mut open: Vec<_> = reached.iter().copied().collect();
         while let Some(at) = open.pop() {

@@ -14,30 +14,30 @@ fn swarm() -> Swarm {
     Swarm::new(SwarmConfig {
         zone: "a".parse().unwrap(),
         seed: 1,
-        pace: Pace::default(),
+        announce_timing: AnnounceTiming::default(),
         bandwidth: Bandwidth::default(),
     })
 }
 
-fn up(swarm: &mut Swarm, node: usize) {
+fn connect(swarm: &mut Swarm, node: usize) {
     swarm.handle(Instant::ZERO, Input::PeerUp { node: id(node), zone: "a".parse().unwrap() });
 }
 
 fn want(swarm: &mut Swarm, have: Bitmap) {
     let chunks = chunks(have.len() as usize, 1);
-    let want = Want { object: object(), chunks, have, origin: false, priority: 0 };
+    let want = WantedObject { object: object(), chunks, have, origin: false, priority: 0 };
     swarm.handle(Instant::ZERO, Input::Want(want));
 }
 
 fn interest(swarm: &mut Swarm, node: usize, have: Bitmap) {
-    say(
+    deliver(
         swarm,
         node,
         SwarmMessage::Interest { object: object(), have, origin: false, answer: false },
     );
 }
 
-fn say(swarm: &mut Swarm, node: usize, message: SwarmMessage) {
+fn deliver(swarm: &mut Swarm, node: usize, message: SwarmMessage) {
     swarm.handle(Instant::ZERO, Input::Message { from: id(node), message });
 }
 
@@ -54,89 +54,94 @@ fn misbehaviors(swarm: &mut Swarm) -> Vec<Misbehavior> {
 }
 
 #[test]
-fn what_a_node_learns_too_early_is_asked_for_again_when_it_wants_the_object() {
+fn interest_ignored_for_an_unknown_object_is_requested_again_later() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     interest(&mut swarm, 1, Bitmap::full(3));
     assert_eq!(outputs(&mut swarm), vec![], "an unknown object is ignored");
     want(&mut swarm, Bitmap::empty(3));
     let asked = outputs(&mut swarm);
-    let answer = |output: &Output| {
+    let requests_response = |output: &Output| {
         matches!(output, Output::Send { message: SwarmMessage::Interest { answer: true, .. }, .. })
     };
-    assert!(asked.iter().any(answer), "{asked:?}");
+    assert!(asked.iter().any(requests_response), "{asked:?}");
 }
 
 #[test]
-fn a_sender_whose_chunk_came_before_its_first_word_is_told_that_it_came() {
+fn chunk_that_overtakes_the_first_message_is_still_acknowledged() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::empty(3));
     let chunk =
         Input::Transfer(TransferEvent::Verified { object: object(), index: 2, from: id(1) });
     swarm.handle(Instant::ZERO, chunk);
     outputs(&mut swarm);
     interest(&mut swarm, 1, Bitmap::empty(3));
-    let told = |output: &Output| match output {
+    let acknowledges = |output: &Output| match output {
         Output::Send { to, message: SwarmMessage::Interest { have, .. } } => {
             *to == id(1) && have.contains(2)
         }
         _ => false,
     };
-    let said = outputs(&mut swarm);
-    assert!(said.iter().any(told), "{said:?}");
+    let sent = outputs(&mut swarm);
+    assert!(sent.iter().any(acknowledges), "{sent:?}");
     interest(&mut swarm, 1, Bitmap::empty(3));
-    assert!(!outputs(&mut swarm).iter().any(told), "once is enough");
+    assert!(!outputs(&mut swarm).iter().any(acknowledges), "once is enough");
 }
 
 #[test]
-fn chunks_of_an_object_that_a_neighbor_has_left_hold_up_no_other() {
+fn leaving_an_object_frees_its_credit_for_other_objects() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
-    say(&mut swarm, 1, SwarmMessage::Credit { bytes: 1 });
-    for part in [Part::Manifest, Part::Content] {
+    connect(&mut swarm, 1);
+    deliver(&mut swarm, 1, SwarmMessage::Credit { bytes: 1 });
+    for part in [ReleasePart::Manifest, ReleasePart::Content] {
         let object = ObjectId { part, ..object() };
-        let want =
-            Want { object, chunks: chunks(3, 1), have: Bitmap::full(3), origin: true, priority: 0 };
+        let want = WantedObject {
+            object,
+            chunks: chunks(3, 1),
+            have: Bitmap::full(3),
+            origin: true,
+            priority: 0,
+        };
         swarm.handle(Instant::ZERO, Input::Want(want));
-        say(
+        deliver(
             &mut swarm,
             1,
             SwarmMessage::Interest { object, have: Bitmap::empty(3), origin: false, answer: false },
         );
         let is_upload =
-            |it: &Output| matches!(it, Output::Transfer(TransferCommand::Upload { .. }));
+            |output: &Output| matches!(output, Output::Transfer(TransferCommand::Upload { .. }));
         assert!(outputs(&mut swarm).iter().any(is_upload), "{part:?}");
-        say(&mut swarm, 1, SwarmMessage::Leave { object });
+        deliver(&mut swarm, 1, SwarmMessage::Leave { object });
     }
 }
 
 #[test]
-fn indexes_that_do_not_exist_are_refused_whoever_names_them() {
+fn out_of_range_indexes_are_reported() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::full(3));
     interest(&mut swarm, 1, Bitmap::empty(3));
     let (object, indexes) = (object(), vec![3]);
     outputs(&mut swarm);
-    say(&mut swarm, 1, SwarmMessage::Have { object, indexes: indexes.clone(), owed: vec![] });
-    say(&mut swarm, 1, SwarmMessage::Have { object, indexes: vec![], owed: indexes.clone() });
-    say(&mut swarm, 1, SwarmMessage::Request { object, indexes: indexes.clone() });
+    deliver(&mut swarm, 1, SwarmMessage::Have { object, indexes: indexes.clone(), owed: vec![] });
+    deliver(&mut swarm, 1, SwarmMessage::Have { object, indexes: vec![], owed: indexes.clone() });
+    deliver(&mut swarm, 1, SwarmMessage::Request { object, indexes: indexes.clone() });
     interest(&mut swarm, 1, Bitmap::full(4));
-    say(&mut swarm, 1, SwarmMessage::Cancel { object, indexes: indexes.clone() });
-    say(&mut swarm, 1, SwarmMessage::Refuse { object, indexes });
+    deliver(&mut swarm, 1, SwarmMessage::Cancel { object, indexes: indexes.clone() });
+    deliver(&mut swarm, 1, SwarmMessage::Refuse { object, indexes });
     assert_eq!(misbehaviors(&mut swarm), vec![Misbehavior::OutOfRange; 4]);
 }
 
 #[test]
-fn one_that_asks_for_everything_at_once_is_named_and_served_no_faster() {
+fn peer_with_too_many_requests_is_reported_and_served_no_faster() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::full(2_000));
     interest(&mut swarm, 1, Bitmap::empty(2_000));
     outputs(&mut swarm);
     let request = SwarmMessage::Request { object: object(), indexes: (0..2_000).collect() };
-    say(&mut swarm, 1, request);
+    deliver(&mut swarm, 1, request);
     let all = outputs(&mut swarm);
     let uploads = all
         .iter()
@@ -148,14 +153,14 @@ fn one_that_asks_for_everything_at_once_is_named_and_served_no_faster() {
 }
 
 #[test]
-fn in_a_large_mesh_who_is_furthest_behind_is_served_first() {
+fn large_mesh_serves_the_neighbor_with_the_fewest_chunks_first() {
     let mut swarm = swarm();
     swarm.handle(Instant::ZERO, Input::MeshSize { nodes: FULL_MESH_MAX + 1 });
     want(&mut swarm, Bitmap::full(10));
     for (node, has) in [(1, 5), (2, 6), (3, 7), (4, 1)] {
         let mut have = Bitmap::empty(10);
         (0..has).for_each(|index| assert!(have.insert(index)));
-        up(&mut swarm, node);
+        connect(&mut swarm, node);
         interest(&mut swarm, node, have);
     }
     outputs(&mut swarm);
@@ -167,7 +172,7 @@ fn in_a_large_mesh_who_is_furthest_behind_is_served_first() {
         }));
     };
     for node in 1..=4 {
-        say(&mut swarm, node, SwarmMessage::Request { object: object(), indexes: vec![9] });
+        deliver(&mut swarm, node, SwarmMessage::Request { object: object(), indexes: vec![9] });
         note(&mut swarm);
     }
     let done = Input::Transfer(TransferEvent::Uploaded { to: id(1), object: object(), index: 9 });
@@ -177,31 +182,31 @@ fn in_a_large_mesh_who_is_furthest_behind_is_served_first() {
 }
 
 #[test]
-fn a_flood_is_dropped_and_named_once() {
+fn flood_is_dropped_and_reported_once() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::full(1_000));
     interest(&mut swarm, 1, Bitmap::empty(1_000));
     for _ in 0..1_000 {
         let indexes = (0..1_000).collect();
-        say(&mut swarm, 1, SwarmMessage::Cancel { object: object(), indexes });
+        deliver(&mut swarm, 1, SwarmMessage::Cancel { object: object(), indexes });
     }
     assert_eq!(misbehaviors(&mut swarm), vec![Misbehavior::Flood]);
 }
 
 #[test]
-fn a_stranger_is_not_heard() {
+fn messages_from_a_non_neighbor_are_ignored() {
     let mut swarm = swarm();
     want(&mut swarm, Bitmap::full(3));
     interest(&mut swarm, 1, Bitmap::empty(3));
-    say(&mut swarm, 1, SwarmMessage::Request { object: object(), indexes: vec![0] });
+    deliver(&mut swarm, 1, SwarmMessage::Request { object: object(), indexes: vec![0] });
     assert_eq!(outputs(&mut swarm), vec![Output::Complete { object: object() }]);
 }
 
 #[test]
-fn a_corrupt_chunk_is_asked_of_another() {
+fn corrupt_chunk_is_requested_from_another_neighbor() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::empty(1));
     interest(&mut swarm, 1, Bitmap::full(1));
     outputs(&mut swarm);
@@ -221,22 +226,22 @@ fn a_corrupt_chunk_is_asked_of_another() {
     assert_eq!(asked(&mut swarm), vec![]);
     interest(&mut swarm, 1, Bitmap::full(1));
     assert_eq!(asked(&mut swarm), vec![], "a new claim does not make it honest");
-    say(&mut swarm, 1, SwarmMessage::Leave { object: object() });
+    deliver(&mut swarm, 1, SwarmMessage::Leave { object: object() });
     interest(&mut swarm, 1, Bitmap::full(1));
     swarm.handle(Instant::ZERO, Input::PeerDown { node: id(1) });
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     interest(&mut swarm, 1, Bitmap::full(1));
     assert_eq!(asked(&mut swarm), vec![], "nor does coming back");
-    up(&mut swarm, 2);
+    connect(&mut swarm, 2);
     interest(&mut swarm, 2, Bitmap::full(1));
     assert_eq!(asked(&mut swarm), vec![id(2)]);
 }
 
 /// The release manager wants an object anew when nothing has arrived.
 #[test]
-fn who_sent_rubbish_is_not_asked_sooner_as_the_object_is_wanted_anew() {
+fn penalty_survives_removing_and_re_adding_the_object() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::empty(1));
     interest(&mut swarm, 1, Bitmap::full(1));
     swarm.handle(
@@ -257,9 +262,9 @@ fn who_sent_rubbish_is_not_asked_sooner_as_the_object_is_wanted_anew() {
 }
 
 #[test]
-fn what_else_is_under_way_from_one_that_sends_rubbish_is_called_off() {
+fn corrupt_chunk_cancels_the_other_requests_to_its_sender() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::empty(3));
     interest(&mut swarm, 1, Bitmap::full(3));
     let asked = |output| match output {
@@ -272,24 +277,24 @@ fn what_else_is_under_way_from_one_that_sends_rubbish_is_called_off() {
         Instant::ZERO,
         Input::Transfer(TransferEvent::Corrupt { object: object(), index: asked[0], from: id(1) }),
     );
-    let called_off = |output| match output {
+    let canceled = |output| match output {
         Output::Send { message: SwarmMessage::Cancel { indexes, .. }, .. } => Some(indexes),
         _ => None,
     };
-    let called_off = outputs(&mut swarm).into_iter().filter_map(called_off).flatten();
-    assert_eq!(called_off.collect::<BTreeSet<_>>(), asked.into_iter().collect());
+    let canceled = outputs(&mut swarm).into_iter().filter_map(canceled).flatten();
+    assert_eq!(canceled.collect::<BTreeSet<_>>(), asked.into_iter().collect());
 }
 
 /// The neighbor may have ignored the credit that it was told before.
 #[test]
-fn in_a_large_mesh_who_asks_what_is_here_is_told_again_how_much_may_come() {
+fn large_mesh_resends_the_credit_with_an_interest_response() {
     let mut swarm = swarm();
     swarm.handle(Instant::ZERO, Input::MeshSize { nodes: FULL_MESH_MAX + 1 });
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::empty(4));
     outputs(&mut swarm);
     let (object, have) = (object(), Bitmap::empty(4));
-    say(&mut swarm, 1, SwarmMessage::Interest { object, have, origin: false, answer: true });
+    deliver(&mut swarm, 1, SwarmMessage::Interest { object, have, origin: false, answer: true });
     let credit = |output: &Output| {
         matches!(output, Output::Send { message: SwarmMessage::Credit { bytes: 1.. }, .. })
     };
@@ -297,39 +302,39 @@ fn in_a_large_mesh_who_asks_what_is_here_is_told_again_how_much_may_come() {
 }
 
 #[test]
-fn who_stands_elsewhere_than_was_known_keeps_what_is_under_way() {
+fn neighbor_that_changes_zone_keeps_its_pending_requests() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::empty(3));
     interest(&mut swarm, 1, Bitmap::full(3));
     outputs(&mut swarm);
     let zone = "b".parse().unwrap();
     swarm.handle(Instant::ZERO, Input::PeerUp { node: id(1), zone });
-    let anew = |output: &Output| {
+    let is_reset = |output: &Output| {
         let Output::Send { message, .. } = output else { return true };
         matches!(message, SwarmMessage::Interest { .. } | SwarmMessage::Cancel { .. })
     };
-    assert!(!outputs(&mut swarm).iter().any(anew));
+    assert!(!outputs(&mut swarm).iter().any(is_reset));
     for index in 0..3 {
         swarm.handle(
             Instant::ZERO,
             Input::Transfer(TransferEvent::Corrupt { object: object(), index, from: id(1) }),
         );
     }
-    let called_off = |output: &Output| {
+    let canceled = |output: &Output| {
         matches!(output, Output::Send { message: SwarmMessage::Cancel { .. }, .. })
     };
-    assert!(outputs(&mut swarm).iter().any(called_off));
+    assert!(outputs(&mut swarm).iter().any(canceled));
 }
 
 #[test]
 fn a_higher_priority_goes_first() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
-    let urgent = ObjectId { part: Part::Manifest, ..object() };
+    connect(&mut swarm, 1);
+    let urgent = ObjectId { part: ReleasePart::Manifest, ..object() };
     for (object, priority) in [(object(), 1), (urgent, 9)] {
         let (chunks, have) = (chunks(4, 1), Bitmap::full(4));
-        let want = Want { object, chunks, have, origin: false, priority };
+        let want = WantedObject { object, chunks, have, origin: false, priority };
         swarm.handle(Instant::ZERO, Input::Want(want));
     }
     assert_eq!(swarm.objects(), [urgent, object()]);
@@ -338,14 +343,14 @@ fn a_higher_priority_goes_first() {
 #[test]
 fn idle_swarms_sleep() {
     let mut swarm = swarm();
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::full(4));
     interest(&mut swarm, 1, Bitmap::full(4));
     assert_eq!(swarm.poll_timeout(), None);
 }
 
 #[test]
-fn messages_survive_the_wire() {
+fn messages_round_trip() {
     let message = SwarmMessage::Have { object: object(), indexes: vec![1, 70_000], owed: vec![3] };
     assert_eq!(codec::decode::<SwarmMessage>(&codec::encode(&message)), Ok(message));
 }
@@ -354,9 +359,9 @@ fn messages_survive_the_wire() {
 fn the_release_of_a_rollback_goes_first() {
     let old = ObjectId { release: baton_base::id::ReleaseId([9; 32]), ..object() };
     let mut swarm = swarm();
-    up(&mut swarm, 1);
+    connect(&mut swarm, 1);
     want(&mut swarm, Bitmap::empty(500));
-    let want = Want {
+    let want = WantedObject {
         object: old,
         chunks: chunks(2, 1),
         have: Bitmap::empty(2),
@@ -366,7 +371,11 @@ fn the_release_of_a_rollback_goes_first() {
     swarm.handle(Instant::ZERO, Input::Want(want));
     swarm.handle(Instant::ZERO, Input::Urgent([old.release].into()));
     let have = Bitmap::full(2);
-    say(&mut swarm, 1, SwarmMessage::Interest { object: old, have, origin: false, answer: false });
+    deliver(
+        &mut swarm,
+        1,
+        SwarmMessage::Interest { object: old, have, origin: false, answer: false },
+    );
     interest(&mut swarm, 1, Bitmap::full(500));
     let requested = |swarm: &mut Swarm| -> BTreeSet<_> {
         let object = |output| match output {

@@ -4,9 +4,9 @@ mod cases;
 mod network;
 mod scenarios;
 
-use super::{ObjectId, Part};
+use super::{ObjectId, ReleasePart};
 use baton_base::id::ReleaseId;
 
 pub(super) fn object() -> ObjectId {
-    ObjectId { release: ReleaseId([7; 32]), part: Part::Content }
+    ObjectId { release: ReleaseId([7; 32]), part: ReleasePart::Content }
 }

@@ -17,10 +17,10 @@ use baton_base::time::Instant;
 /// Bandwidth of an ordinary link in bytes per second: 50 Mbit/s.
 pub const RATE: f64 = 6.25e6;
 /// Time until a dead neighbor is noticed.
-const DETECTION: Duration = Duration::from_secs(1);
+const DETECTION_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum PeerBehavior {
     Honest,
     /// Claims to have everything and sends nothing.
     Liar,
@@ -30,9 +30,9 @@ pub enum Kind {
     Corrupter,
 }
 
-pub struct Node {
+pub struct SwarmTestNode {
     pub swarm: Swarm,
-    pub kind: Kind,
+    pub kind: PeerBehavior,
     pub up: f64,
     pub down: f64,
     pub alive: bool,
@@ -40,11 +40,11 @@ pub struct Node {
     pub finished: Option<Instant>,
     pub sent: u64,
     pub control_bytes: u64,
-    pub foreign_bytes: u64,
+    pub cross_zone_bytes: u64,
     /// Time before which arriving chunks are lost.
     pub deaf_until: Instant,
     /// Additional delay of the control messages of a busy node.
-    pub busy: Duration,
+    pub control_delay: Duration,
     side: usize,
     wake: Option<Instant>,
 }
@@ -64,8 +64,8 @@ struct Flow {
     rate: f64,
 }
 
-pub struct Network {
-    pub nodes: Vec<Node>,
+pub struct SwarmTestNetwork {
+    pub nodes: Vec<SwarmTestNode>,
     pub chunks: Arc<[ChunkRef]>,
     pub now: Instant,
     pub trace: blake3::Hasher,
@@ -86,7 +86,7 @@ pub fn id(node: usize) -> NodeId {
     NodeId(bytes)
 }
 
-fn number(node: NodeId) -> usize {
+fn node_index(node: NodeId) -> usize {
     let mut bytes = [0; 8];
     bytes.copy_from_slice(&node.0[..8]);
     u64::from_be_bytes(bytes) as usize
@@ -99,7 +99,7 @@ pub fn chunks(count: usize, seed: u64) -> Arc<[ChunkRef]> {
     (0..count).map(|_| ChunkRef { hash: ChunkHash([0; 32]), len: len() }).collect()
 }
 
-impl Network {
+impl SwarmTestNetwork {
     /// Creates `nodes` neighbors of each other with ordinary links. No node wants anything yet.
     pub fn new(nodes: usize, count: usize, latency: Duration, seed: u64) -> Self {
         Self::with_links(nodes, count, latency, seed, 1, |_, _| true)
@@ -114,14 +114,14 @@ impl Network {
         linked: impl Fn(usize, usize) -> bool,
     ) -> Self {
         let zone = |node: usize| -> ZoneName { format!("z{}", node % zones).parse().unwrap() };
-        let node = |number: usize| Node {
+        let node = |number: usize| SwarmTestNode {
             swarm: Swarm::new(SwarmConfig {
                 zone: zone(number),
                 seed: seed * 1_000 + number as u64,
-                pace: Pace::default(),
+                announce_timing: AnnounceTiming::default(),
                 bandwidth: Bandwidth::default(),
             }),
-            kind: Kind::Honest,
+            kind: PeerBehavior::Honest,
             up: RATE,
             down: RATE,
             alive: true,
@@ -129,9 +129,9 @@ impl Network {
             finished: None,
             sent: 0,
             control_bytes: 0,
-            foreign_bytes: 0,
+            cross_zone_bytes: 0,
             deaf_until: Instant::ZERO,
-            busy: Duration::ZERO,
+            control_delay: Duration::ZERO,
             side: 0,
             wake: None,
         };
@@ -161,13 +161,14 @@ impl Network {
     }
 
     /// Sets the limits of all nodes, before they want anything.
-    pub fn limit(&mut self, bandwidth: Bandwidth) {
+    pub fn set_bandwidth(&mut self, bandwidth: Bandwidth) {
         self.nodes.iter_mut().for_each(|node| node.swarm.bandwidth = bandwidth);
     }
 
     /// Returns the copies that have gone from any zone to any other.
     pub fn copies_between_zones(&self) -> f64 {
-        self.nodes.iter().map(|node| node.foreign_bytes).sum::<u64>() as f64 / self.bytes() as f64
+        self.nodes.iter().map(|node| node.cross_zone_bytes).sum::<u64>() as f64
+            / self.bytes() as f64
     }
 
     pub fn bytes(&self) -> u64 {
@@ -175,7 +176,7 @@ impl Network {
     }
 
     /// Returns the lower bound max{F/u_s, F/d, N F/(u_s + sum of u_i)}, in seconds (Kumar and Ross, 2006).
-    pub fn bound(&self, receivers: &[usize]) -> f64 {
+    pub fn lower_bound(&self, receivers: &[usize]) -> f64 {
         let (f, seed) = (self.bytes() as f64, self.nodes[0].up);
         let slowest = receivers.iter().map(|&node| self.nodes[node].down).fold(f64::MAX, f64::min);
         let all = seed + receivers.iter().map(|&node| self.nodes[node].up).sum::<f64>();
@@ -192,13 +193,13 @@ impl Network {
 
     pub fn want_with(&mut self, node: usize, have: Bitmap, origin: bool) {
         let chunks = Arc::clone(&self.chunks);
-        let want = Want { object: object(), chunks, have, origin, priority: 1 };
+        let want = WantedObject { object: object(), chunks, have, origin, priority: 1 };
         self.input(node, Input::Want(want));
     }
 
     /// Returns whether every chunk has reached a receiver.
-    pub fn all_out(&self) -> bool {
-        let has = |node: &Node, index| {
+    pub fn all_chunks_delivered(&self) -> bool {
+        let has = |node: &SwarmTestNode, index| {
             let known = node.swarm.objects.get(&object());
             known.is_none_or(|it| it.have.contains(index))
         };
@@ -207,7 +208,8 @@ impl Network {
     }
 
     pub fn duplicates(&self) -> u64 {
-        let progress = |node: &Node| node.swarm.progress(object()).map(|it| it.bytes_duplicate);
+        let progress =
+            |node: &SwarmTestNode| node.swarm.progress(object()).map(|it| it.bytes_duplicate);
         self.nodes.iter().filter_map(progress).sum()
     }
 
@@ -227,7 +229,7 @@ impl Network {
         self.changed = true;
         for peer in 0..self.nodes.len() {
             if self.links.contains(&(peer, node)) {
-                let at = self.now.after(DETECTION);
+                let at = self.now.after(DETECTION_DELAY);
                 self.schedule(at, Event::Link { at: peer, peer: node, up: false });
             }
         }
@@ -255,7 +257,7 @@ impl Network {
         for (a, b) in self.links.clone() {
             let after = self.nodes[a].side == self.nodes[b].side;
             if after != (before[a] == before[b]) && after == up {
-                let at = self.now.after(DETECTION);
+                let at = self.now.after(DETECTION_DELAY);
                 self.schedule(at, Event::Link { at: a, peer: b, up });
             }
         }
@@ -285,25 +287,26 @@ impl Network {
             Output::Send { to, message } => {
                 let message = self.falsify(node, message);
                 self.nodes[node].control_bytes += codec::encode(&message).len() as u64 + 60;
-                let at = self.now.after(self.latency + self.nodes[node].busy);
+                let at = self.now.after(self.latency + self.nodes[node].control_delay);
                 let frame = Arc::new(message);
-                self.schedule(at, Event::Control { from: node, to: number(to), frame });
+                self.schedule(at, Event::Control { from: node, to: node_index(to), frame });
             }
             Output::Transfer(TransferCommand::Upload { to, index, .. }) => {
-                let silent = matches!(self.nodes[node].kind, Kind::Liar | Kind::Leech);
+                let silent =
+                    matches!(self.nodes[node].kind, PeerBehavior::Liar | PeerBehavior::Leech);
                 let left =
                     if silent { f64::INFINITY } else { self.chunks[index as usize].len.into() };
-                self.flows.push(Flow { from: node, to: number(to), index, left, rate: 0.0 });
+                self.flows.push(Flow { from: node, to: node_index(to), index, left, rate: 0.0 });
                 self.changed = true;
             }
             Output::Transfer(TransferCommand::CancelUpload { to, index, .. }) => {
-                let to = number(to);
+                let to = node_index(to);
                 self.flows.retain(|flow| (flow.from, flow.to, flow.index) != (node, to, index));
                 self.changed = true;
             }
             Output::Complete { .. } => self.nodes[node].finished = Some(self.now),
             Output::Misbehaved { node: other, .. } => {
-                self.misbehaved.insert((node, number(other)));
+                self.misbehaved.insert((node, node_index(other)));
             }
         }
     }
@@ -312,12 +315,12 @@ impl Network {
     fn falsify(&self, node: usize, message: SwarmMessage) -> SwarmMessage {
         match message {
             SwarmMessage::Interest { object, have, origin, answer }
-                if self.nodes[node].kind == Kind::Liar =>
+                if self.nodes[node].kind == PeerBehavior::Liar =>
             {
                 let have = Bitmap::full(have.len());
                 SwarmMessage::Interest { object, have, origin, answer }
             }
-            SwarmMessage::Refuse { object, .. } if self.nodes[node].kind == Kind::Liar => {
+            SwarmMessage::Refuse { object, .. } if self.nodes[node].kind == PeerBehavior::Liar => {
                 SwarmMessage::Have { object, indexes: vec![], owed: vec![] }
             }
             other => other,
@@ -325,9 +328,10 @@ impl Network {
     }
 
     /// Computes max-min fair rates: the tightest link gives each of its flows an equal part, and so on.
-    fn share(&mut self) {
+    fn assign_rates(&mut self) {
         let nodes = self.nodes.len();
-        let room = |node: &Node| if node.alive { (node.up, node.down) } else { (0.0, 0.0) };
+        let room =
+            |node: &SwarmTestNode| if node.alive { (node.up, node.down) } else { (0.0, 0.0) };
         let (up, down): (Vec<f64>, Vec<f64>) = self.nodes.iter().map(room).unzip();
         let mut left: Vec<f64> = up.into_iter().chain(down).collect();
         let mut count = vec![0usize; 2 * nodes];
@@ -338,13 +342,13 @@ impl Network {
             .iter()
             .map(|flow| flow.left.is_finite() && self.connected(flow.from, flow.to))
             .collect();
-        for (place, flow) in self.flows.iter_mut().enumerate() {
+        for (flow_index, flow) in self.flows.iter_mut().enumerate() {
             flow.rate = 0.0;
-            if able[place] {
-                open[place] = true;
+            if able[flow_index] {
+                open[flow_index] = true;
                 for end in [flow.from, nodes + flow.to] {
                     count[end] += 1;
-                    members[end].push(place);
+                    members[end].push(flow_index);
                 }
             }
         }
@@ -354,12 +358,12 @@ impl Network {
             });
             let Some(end) = tightest else { return };
             let rate = left[end] / count[end] as f64;
-            for place in core::mem::take(&mut members[end]) {
-                if !open[place] {
+            for flow_index in core::mem::take(&mut members[end]) {
+                if !open[flow_index] {
                     continue;
                 }
-                open[place] = false;
-                let flow = &mut self.flows[place];
+                open[flow_index] = false;
+                let flow = &mut self.flows[flow_index];
                 flow.rate = rate.max(1.0);
                 for end in [flow.from, nodes + flow.to] {
                     count[end] -= 1;
@@ -386,7 +390,7 @@ impl Network {
             let len = u64::from(self.chunks[index as usize].len);
             self.nodes[from].sent += len;
             if self.nodes[from].zone != self.nodes[to].zone {
-                self.nodes[from].foreign_bytes += len;
+                self.nodes[from].cross_zone_bytes += len;
             }
             let at = self.now.after(self.latency);
             self.schedule(at, Event::Arrive { from, to, index });
@@ -409,7 +413,7 @@ impl Network {
         if self.changed {
             self.changed = false;
             self.advance_flows(self.now);
-            self.share();
+            self.assign_rates();
         }
         let event_at = self.queue.first_key_value().map(|((at, _), _)| *at);
         let next = baton_base::time::earliest(event_at, self.next_flow_end());
@@ -456,7 +460,7 @@ impl Network {
             return;
         }
         let (object, from_id) = (object(), id(from));
-        if self.nodes[from].kind == Kind::Corrupter {
+        if self.nodes[from].kind == PeerBehavior::Corrupter {
             self.input(
                 to,
                 Input::Transfer(TransferEvent::Corrupt { object, index, from: from_id }),
@@ -483,7 +487,7 @@ impl Network {
     }
 
     /// Returns the time at which the last of the nodes had everything, in seconds.
-    pub fn last(&self, nodes: &[usize]) -> f64 {
+    pub fn last_finish_time(&self, nodes: &[usize]) -> f64 {
         let finished = nodes.iter().filter_map(|&node| self.nodes[node].finished);
         finished.max().map_or(f64::INFINITY, |at| at.as_micros() as f64 / 1e6)
     }

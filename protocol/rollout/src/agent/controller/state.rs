@@ -191,18 +191,19 @@ impl ServiceController {
 
     /// Panics if the state contradicts the journal.
     pub(in crate::agent) fn check(&self) {
-        assertion::holds(!self.state.is_under_permit() || self.journal.begun().is_some(), || {
-            format!("{} is in {:?} without a permit that has begun", self.group, self.state)
-        });
+        assertion::invariant(
+            !self.state.is_under_permit() || self.journal.begun().is_some(),
+            || format!("{} is in {:?} without a permit that has begun", self.group, self.state),
+        );
         let records = matches!(self.state, ServiceState::Recording(_));
-        assertion::holds(!records || self.writes > 0, || {
+        assertion::invariant(!records || self.writes > 0, || {
             format!("{} waits for a journal that is on disk", self.group)
         });
     }
 
     /// Enters a state.
     pub(super) fn enter(&mut self, next: ServiceState) {
-        assertion::holds(self.state.may_become(&next), || {
+        assertion::invariant(self.state.may_become(&next), || {
             format!("the service of {} goes from {:?} to {next:?}", self.group, self.state)
         });
         self.state = next;

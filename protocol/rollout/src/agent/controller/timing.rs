@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use baton_base::limits::EVIDENCE_AGE_MAX;
+use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_base::time::Instant;
 use baton_spec::service::ServiceSpec;
 
@@ -42,7 +42,7 @@ impl ServiceController {
                 [Some(*again_at), self.active.restart.due(), proven]
             }
             ServiceState::Draining(drain) => {
-                let stale = self.traffic_update.map(|(at, _)| at.after(EVIDENCE_AGE_MAX));
+                let stale = self.traffic_update.map(|(at, _)| at.after(HEALTH_REPORT_AGE_MAX));
                 [Some(at.now.after(CHECK_EVERY)), Some(self.blind_wait_ends(drain, at)), stale]
             }
             ServiceState::Probing { since, .. } => {

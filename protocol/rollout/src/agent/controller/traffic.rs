@@ -3,7 +3,7 @@
 use crate::agent::balancer::{Traffic, TrafficUpdate};
 use crate::agent::releases::ReleaseManager;
 use baton_base::id::Round;
-use baton_base::limits::EVIDENCE_AGE_MAX;
+use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_base::time::Instant;
 
 use super::drain::balancer_delay;
@@ -28,7 +28,7 @@ impl ServiceController {
     pub(super) fn traffic(&self, instance: &Instance, now: Instant) -> Traffic {
         let told = instance.balance.as_ref().map(|(_, round)| *round).unwrap_or_default();
         match self.traffic_update {
-            Some((at, update)) if now.since(at) < EVIDENCE_AGE_MAX && update.round > told => {
+            Some((at, update)) if now.since(at) < HEALTH_REPORT_AGE_MAX && update.round > told => {
                 update.to(instance.slot)
             }
             _ => Traffic::Unknown,

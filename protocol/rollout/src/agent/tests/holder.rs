@@ -19,7 +19,7 @@ use crate::fleet::permit::PermitPhase;
 use crate::fleet::tests::test_signer;
 use crate::slot::Slot;
 use baton_base::codec;
-use baton_base::disk::{Key, Token};
+use baton_base::disk::{DiskKey, WriteToken};
 use baton_base::id::{
     ChunkHash, GroupName, Incarnation, LogIndex, Nonce, PermitId, ReleaseId, RolloutId, Sequence,
 };
@@ -89,14 +89,14 @@ pub(super) struct Holder {
     /// Result of each check of a release.
     pub(super) damage: Option<String>,
     /// Journals to write, in order, except those that only record a question.
-    pub(super) journals: Vec<(Token, Journal)>,
-    questions: Vec<Token>,
+    pub(super) journals: Vec<(WriteToken, Journal)>,
+    questions: Vec<WriteToken>,
     /// Open permit for maintenance.
     pub(super) maintenance: Option<HeldMaintenance>,
     /// Groups in which the server was out of service before its maintenance.
     pub(super) ill_in: BTreeSet<GroupName>,
     /// Journals of the maintenance to write.
-    pub(super) maintenance_writes: Vec<Token>,
+    pub(super) maintenance_writes: Vec<WriteToken>,
     pub(super) actions: Vec<ServiceAction>,
     pub(super) proposals: Vec<Command>,
 }
@@ -208,11 +208,11 @@ impl Holder {
             match output {
                 Output::Persist(batch) => {
                     for (key, value) in &batch.writes {
-                        if *key == Key::Maintenance {
+                        if *key == DiskKey::Maintenance {
                             self.maintenance_writes.push(batch.token);
                             continue;
                         }
-                        assert_eq!(*key, Key::Journal(web()));
+                        assert_eq!(*key, DiskKey::Journal(web()));
                         let journal: Journal = codec::decode(value.as_ref().unwrap()).unwrap();
                         match journal.step {
                             JournalStep::Asked(..) => self.questions.push(batch.token),

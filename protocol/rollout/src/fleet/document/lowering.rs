@@ -92,7 +92,7 @@ impl Fleet {
             commands.push(Command::Settings(SettingsCommand::Define(addition)));
         }
         commands.iter().try_for_each(|command| {
-            self.check_level(Level::of_frame(&codec::encode(command)), command)
+            self.check_level(Level::for_frame(&codec::encode(command)), command)
         })?;
         Ok(commands)
     }

@@ -175,8 +175,8 @@ fn nobody_overwrites_a_change_unseen() {
 fn each_changed_field_needs_its_right() {
     let mut mesh = Mesh::with_shop();
     mesh.apply(&read("name = 'blog'\nbalancers = 'n1'\ndomains = 'blog.example'")).unwrap();
-    let rights = Rights::orders(Scope::Only([mesh.group.clone()].into()));
-    let signer = Signer::appoint(&test_signer().0, key(90), "bob".parse().unwrap(), rights, None);
+    let rights = Rights::for_commands(Scope::Only([mesh.group.clone()].into()));
+    let signer = Signer::issue(&test_signer().0, key(90), "bob".parse().unwrap(), rights, None);
     let may = |old, new| {
         let commands =
             mesh.fleet.commands_for(&mesh.order(&read(&SHOP.replace(old, new))).unwrap()).unwrap();
@@ -266,7 +266,7 @@ fn a_server_in_service_leaves_under_its_own_permit_and_stays_out() {
         ),
         ("Settings", baton_base::codec::encode(&mesh.fleet.groups()[&group].settings)),
     ];
-    assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::SIXTH));
+    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::SIXTH));
     crate::golden::holds("document.txt", include_str!("../../../../golden/document.txt"), &values);
     mesh.ok(3, left);
     mesh.ok(

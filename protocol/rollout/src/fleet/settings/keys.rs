@@ -20,7 +20,7 @@ use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_mesh::trust::key::Signature;
 use baton_mesh::trust::key::{self, SecretKey, SignaturePurpose};
-use baton_mesh::trust::sealing::{OVERHEAD_BYTES, Sealed};
+use baton_mesh::trust::sealing::{OVERHEAD_BYTES, SealedBox};
 
 /// Maximum number of copies in one command. Further ones follow in the next.
 pub const COPIES_MAX: usize = 512;
@@ -44,9 +44,9 @@ impl fmt::Debug for Secret {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyCopies {
     /// Copy for the mesh's root key.
-    pub recovery: Sealed,
+    pub recovery: SealedBox,
     /// Copy for each server.
-    pub servers: BTreeMap<NodeId, Sealed>,
+    pub servers: BTreeMap<NodeId, SealedBox>,
 }
 
 /// Copy of a key for a further server.
@@ -57,7 +57,7 @@ pub struct SharedKey {
     /// Server that gets the copy.
     pub reader: NodeId,
     /// Key, sealed to that server.
-    pub copy: Sealed,
+    pub copy: SealedBox,
     /// Signature of that key. No other member can fill the place with a useless copy.
     pub proof: Signature,
 }
@@ -77,14 +77,14 @@ impl Vault<'_> {
         codec::encode(&("baton variables v1", self.mesh, self.group, variable))
     }
 
-    pub(super) fn copy(self, key: &SecretKey, reader: &[u8; 32]) -> Option<Sealed> {
-        Sealed::new(reader, &self.context(None), &key.seed(), key)
+    pub(super) fn copy(self, key: &SecretKey, reader: &[u8; 32]) -> Option<SealedBox> {
+        SealedBox::new(reader, &self.context(None), &key.seed(), key)
     }
 
-    pub(super) fn seal(self, key: &SecretKey, name: &str, value: &Secret) -> Option<Sealed> {
+    pub(super) fn seal(self, key: &SecretKey, name: &str, value: &Secret) -> Option<SealedBox> {
         let mut text = value.0.as_bytes().to_vec();
         text.resize((text.len() + 1).next_multiple_of(PADDED_TO), 0);
-        Sealed::new(&key.public(), &self.context(Some(name)), &text, key)
+        SealedBox::new(&key.public(), &self.context(Some(name)), &text, key)
     }
 
     /// Returns a key from the copy for `holder`, which is the key of a server or the root key.
@@ -124,7 +124,7 @@ impl Vault<'_> {
 }
 
 impl SharedKey {
-    fn statement(reader: NodeId, copy: &Sealed) -> Vec<u8> {
+    fn statement(reader: NodeId, copy: &SealedBox) -> Vec<u8> {
         [&reader.0[..], &copy.0].concat()
     }
 
@@ -136,7 +136,7 @@ impl SharedKey {
     }
 }
 
-fn is_copy(sealed: &Sealed) -> bool {
+fn is_copy(sealed: &SealedBox) -> bool {
     sealed.0.len() == 32 + OVERHEAD_BYTES
 }
 

@@ -14,7 +14,7 @@ use baton_base::codec;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, KeyId, NodeId};
 use baton_mesh::trust::key::SecretKey;
-use baton_mesh::trust::sealing::Sealed;
+use baton_mesh::trust::sealing::SealedBox;
 
 /// Files of one group, and their bytes together.
 pub const LINE_FILES_MAX: usize = 64;
@@ -126,7 +126,7 @@ pub struct SealedLines {
     /// Parts that have a file.
     pub parts: BTreeSet<LinePart>,
     /// All files.
-    pub text: Sealed,
+    pub text: SealedBox,
 }
 
 /// Order that replaces the lines of a group.

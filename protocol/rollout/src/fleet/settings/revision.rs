@@ -19,7 +19,7 @@ use baton_base::limits::{
 };
 use baton_base::text;
 use baton_base::time::UnixTime;
-use baton_mesh::trust::sealing::Sealed;
+use baton_mesh::trust::sealing::SealedBox;
 
 /// State of the `vars` and the variables.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub struct Variable {
     /// Key of the change that has set the value.
     pub key: KeyId,
     /// Value, sealed to that key.
-    pub value: Sealed,
+    pub value: SealedBox,
     /// Whether builds get the variable, too.
     pub for_builds: bool,
     /// Time of that change.
@@ -62,7 +62,7 @@ pub struct Change {
     /// New `vars`; `None` removes one.
     pub vars: BTreeMap<String, Option<String>>,
     /// New variables, each with whether builds get it; `None` removes one.
-    pub variables: BTreeMap<String, Option<(Sealed, bool)>>,
+    pub variables: BTreeMap<String, Option<(SealedBox, bool)>>,
     /// Key to which these values are sealed, with its copies.
     pub key: (KeyId, KeyCopies),
     /// Moment at which the services get the change.

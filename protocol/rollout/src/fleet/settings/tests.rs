@@ -64,7 +64,7 @@ impl Mesh {
     }
 
     fn order_as(&mut self, rights: Rights, command: Command) -> Result<(), Refusal> {
-        let signer = Signer::appoint(
+        let signer = Signer::issue(
             &test_signer().0,
             SecretKey::from_seed(*blake3::hash(rights.to_string().as_bytes()).as_bytes()),
             "eve".parse().unwrap(),
@@ -285,7 +285,7 @@ fn a_variable_needs_an_operator_of_the_group_who_may_release_its_service() {
         ..Rights::deployer(services, deployments)
     };
     for refused in [
-        Rights::orders(Scope::All),
+        Rights::for_commands(Scope::All),
         rights(only("web"), Scope::nothing(), only("web")),
         rights(only("other"), only("web"), Scope::nothing()),
         rights(only("web"), only("db"), Scope::nothing()),

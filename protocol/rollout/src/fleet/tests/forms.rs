@@ -15,7 +15,7 @@ fn forms_of_health_and_rollbacks() -> Vec<(&'static str, Vec<u8>)> {
     let rise =
         Command::RaiseLevel(crate::fleet::level::Rise { level: Level::FOURTH, person: None });
     let state = codec::encode(&mesh.fleet);
-    assert_eq!(Level::of_frame(&state), Level::FOURTH, "an older daemon must not open this state");
+    assert_eq!(Level::for_frame(&state), Level::FOURTH, "an older daemon must not open this state");
     let (group, rollout) = (mesh.group.clone(), mesh.rollout);
     let crash = CrashReport { count: 3, release: mesh.new, reason: "no".into() };
     let health = HealthRecord {
@@ -243,7 +243,7 @@ fn forms_of_the_third_level() -> [(&'static str, Vec<u8>); 4] {
     let request =
         Command::RequestMaintenance { node: node(2), work, person, ends_boot: None, kind };
     let (root, _) = test_signer();
-    let founder = candidate(trust::founder(&root, [9; 32], node(1)), 1);
+    let founder = candidate(trust::founder_certificate(&root, [9; 32], node(1)), 1);
     let found = Command::Found {
         mesh: MeshId(root.public()),
         name: "test".parse().unwrap(),

@@ -9,7 +9,7 @@ use baton_mesh::trust::credential::Permission::{self, Promote, Rollback};
 impl Mesh {
     fn new_key(&mut self, number: u8, permissions: &[Permission]) -> Signer {
         let (root, rights) = (test_signer().0, Rights::deployer(Scope::All, Scope::All));
-        let signer = Signer::appoint(&root, key(number), "ci".parse().unwrap(), rights, None);
+        let signer = Signer::issue(&root, key(number), "ci".parse().unwrap(), rights, None);
         let known = signer.credential().with_permissions(permissions.iter().copied().collect());
         let credential = SignedCredential::issue(&root, &known);
         self.ok(1, Command::SetCredential { credential, person: String::new() });

@@ -100,7 +100,7 @@ fn a_consent_to_downtime_holds_for_one_rollout_and_needs_an_operator() {
     let consent =
         Command::CreateRollout(NewRollout { allow_downtime: true, ..mesh.same_deployment() });
     let rights = Rights { deployments: Scope::All, groups: Scope::nothing(), ..Rights::all() };
-    let ci = Signer::appoint(&test_signer().0, key(203), "ci".parse().unwrap(), rights, None);
+    let ci = Signer::issue(&test_signer().0, key(203), "ci".parse().unwrap(), rights, None);
     assert!(mesh.fleet.check_author(mesh.now, node(1), Some(ci.credential()), &consent).is_err());
     mesh.ok(1, consent);
     mesh.grant(&[1], PermitKind::Restart, &[]).unwrap();
@@ -187,6 +187,6 @@ fn the_forms_of_the_sixth_level_are_pinned() {
         ("Compare", codec::encode(&Verdict::Compare(node(2)))),
     ]);
     values.push(("Verdict", codec::encode(&pause)));
-    assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::SIXTH));
+    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::SIXTH));
     crate::golden::holds("sixth.txt", include_str!("../../../../golden/sixth.txt"), &values);
 }

@@ -134,6 +134,6 @@ fn forms_of_the_seventh_level_stay_as_they_are() {
         ("Files", codec::encode(&lead.parity(Parity::Lacks(Lack::Files("/srv".to_owned()))))),
         ("Needed", codec::encode(&lead.parity(Parity::Needed(())))),
     ];
-    assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::SEVENTH));
+    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::SEVENTH));
     crate::golden::holds("seventh.txt", include_str!("../../../../../golden/seventh.txt"), &values);
 }

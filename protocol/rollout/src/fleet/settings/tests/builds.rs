@@ -169,7 +169,7 @@ fn a_builder_gets_the_values_of_builds_and_no_key() {
         Some(Vec::from_iter(all.into_values().map(|(_, it)| it.unwrap().0)))
     };
     let order = builds_on(&staging, Builder::Server(node(2)));
-    assert!(mesh.order_as(Rights::orders(only("staging")), order.clone()).is_err());
+    assert!(mesh.order_as(Rights::for_commands(only("staging")), order.clone()).is_err());
     mesh.order_as(Rights::all(), order).unwrap();
     mesh.put_variable(&staging, "TOKEN", Some("of builds"), Reach::Both);
     mesh.put_variable(&staging, "PASSWORD", Some("of the service"), Reach::Service);
@@ -227,6 +227,6 @@ fn the_forms_of_the_fifth_level_are_pinned() {
         ("word", codec::encode(&VisitMessage(22, group, VisitWord::Unreached("lb1".into())))),
         ("journal", codec::encode(&Journal { old_front_page: Some(200), ..Journal::default() })),
     ];
-    assert!(values.iter().all(|(_, frame)| Level::of_frame(frame) == Level::FIFTH));
+    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::FIFTH));
     crate::golden::holds("fifth.txt", include_str!("../../../../../golden/fifth.txt"), &values);
 }

@@ -36,9 +36,10 @@ impl Mesh {
 fn only_a_key_with_all_rights_stores_lines_and_no_stranger_reads_them() {
     let mut mesh = Mesh::at_sixth_level(3);
     mesh.ok(1, definition(&mesh.group, &[2], 8000));
-    for rights in
-        [Rights::orders(Scope::All), Rights { groups: only(mesh.group.as_str()), ..Rights::all() }]
-    {
+    for rights in [
+        Rights::for_commands(Scope::All),
+        Rights { groups: only(mesh.group.as_str()), ..Rights::all() },
+    ] {
         assert!(matches!(
             mesh.order_as(rights, mesh.lines_order(90)),
             Err(Refusal::OtherGroup { .. })

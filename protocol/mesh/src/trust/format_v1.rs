@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use crate::trust::certificate::{Grant, MemberRole, ServerRights};
+use crate::trust::certificate::{MemberRole, ServerRights, TokenGrant};
 use crate::trust::key::Signature;
 use baton_base::codec;
 use baton_base::id::{KeyId, MeshId, MeshName};
@@ -14,10 +14,10 @@ pub(crate) fn is_token(body: &[u8]) -> bool {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct FirstGrant(MeshId, KeyId, UnixTime, u32, MemberRole);
+pub(crate) struct GrantV1(MeshId, KeyId, UnixTime, u32, MemberRole);
 
-impl From<FirstGrant> for Grant {
-    fn from(FirstGrant(mesh, token, expires, uses, role): FirstGrant) -> Self {
+impl From<GrantV1> for TokenGrant {
+    fn from(GrantV1(mesh, token, expires, uses, role): GrantV1) -> Self {
         Self { mesh, token, expires, uses, role, rights: ServerRights::all() }
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::config::{ACTIVE_WITHIN, PROPOSALS_MAX, TAIL_FACTOR};
-use super::event::{Output, Rejection, ReplicationProgress, VoterRole};
+use super::config::{ACTIVITY_TIMEOUT, PROPOSALS_MAX, TAIL_FACTOR};
+use super::event::{Output, ProposalRejection, ReplicationProgress, VoterRole};
 use super::raft_types::StateRole;
 use super::voter::Voter;
 use super::voter_set::{VoterChange, VoterChangeError};
@@ -27,7 +27,7 @@ impl Voter {
                 ReplicationProgress {
                     matched,
                     recently_active: self.is_active(voter),
-                    leads: voter == self.id,
+                    is_leader: voter == self.id,
                 },
             )
         });
@@ -40,60 +40,60 @@ impl Voter {
     }
 
     fn is_active(&self, voter: VoterId) -> bool {
-        let heard = self.heard.get(&voter);
-        voter == self.id || heard.is_some_and(|at| self.now.since(*at) <= ACTIVE_WITHIN)
+        let heard = self.last_heard.get(&voter);
+        voter == self.id || heard.is_some_and(|at| self.now.since(*at) <= ACTIVITY_TIMEOUT)
     }
 
     pub(super) fn propose(&mut self, handle: u64, command: Vec<u8>) {
-        if let Err(reason) = self.may_propose(&command) {
+        if let Err(reason) = self.check_proposal(&command) {
             return self.reject(handle, reason);
         }
         if self.raft.propose(Vec::new(), command).is_err() {
-            return self.reject(handle, Rejection::Busy);
+            return self.reject(handle, ProposalRejection::Busy);
         }
         let index = self.last_index();
         let term = self.raft.raft.term;
         if let Some((_, lost)) = self.proposals.insert(index, (term, handle)) {
-            self.reject(lost, Rejection::Overwritten);
+            self.reject(lost, ProposalRejection::Overwritten);
         }
     }
 
-    fn may_propose(&self, command: &[u8]) -> Result<(), Rejection> {
+    fn check_proposal(&self, command: &[u8]) -> Result<(), ProposalRejection> {
         if !matches!(self.role, VoterRole::Leader { .. }) {
-            return Err(Rejection::NotLeader);
+            return Err(ProposalRejection::NotLeader);
         }
         if command.is_empty() || command.len() > COMMAND_BYTES_MAX {
-            return Err(Rejection::Size);
+            return Err(ProposalRejection::Size);
         }
         let log = self.raft.store();
         let large = log.bytes() >= TAIL_FACTOR as usize * LOG_TAIL_BYTES;
         let long = large || log.len() >= self.config.tail_max();
         if long || self.proposals.len() >= PROPOSALS_MAX {
-            return Err(Rejection::Busy);
+            return Err(ProposalRejection::Busy);
         }
         Ok(())
     }
 
-    pub(super) fn reject(&mut self, handle: u64, reason: Rejection) {
+    pub(super) fn reject(&mut self, handle: u64, reason: ProposalRejection) {
         let leader = self.leader();
         self.push(Output::Rejected { handle, reason, leader });
     }
 
     pub(super) fn add_learner(&mut self, voter: VoterId, node: NodeId) {
         if self.addresses.node(voter).is_some_and(|known| known != node) {
-            return self.push(Output::Refused(VoterChangeError::IdTaken));
+            return self.push(Output::ChangeRejected(VoterChangeError::IdTaken));
         }
-        self.change(VoterChange::AddLearner { voter, node });
+        self.propose_change(VoterChange::AddLearner { voter, node });
     }
 
     /// Proposes a membership change, or reports why it was refused.
-    pub(super) fn change(&mut self, change: VoterChange) {
-        if let Err(refusal) = self.try_change(&change) {
-            self.push(Output::Refused(refusal));
+    pub(super) fn propose_change(&mut self, change: VoterChange) {
+        if let Err(error) = self.try_propose_change(&change) {
+            self.push(Output::ChangeRejected(error));
         }
     }
 
-    fn try_change(&mut self, change: &VoterChange) -> Result<(), VoterChangeError> {
+    fn try_propose_change(&mut self, change: &VoterChange) -> Result<(), VoterChangeError> {
         if !matches!(self.role, VoterRole::Leader { .. }) {
             return Err(VoterChangeError::NotLeader);
         }
@@ -105,33 +105,33 @@ impl Voter {
         if let VoterChange::Replace { remove, .. } = change
             && remove.contains(&self.id)
         {
-            self.hand_over(remove);
-            return Err(VoterChangeError::HandingOver);
+            self.transfer_leadership(remove);
+            return Err(VoterChangeError::TransferringLeadership);
         }
         let proposed = self.raft.propose_conf_change(codec::encode(change), change.to_raft());
         proposed.map_err(|_| VoterChangeError::Pending)
     }
 
     /// Transfers leadership if this voter is about to leave in a joint step.
-    pub(super) fn hand_over_if_leaving(&mut self) {
+    pub(super) fn transfer_leadership_if_leaving(&mut self) {
         let leaving = self.members.is_joint() && !self.members.voters.contains_key(&self.id);
         if self.raft.raft.state == StateRole::Leader && leaving {
-            self.hand_over(&[]);
+            self.transfer_leadership(&[]);
         }
     }
 
     /// Transfers leadership to the most advanced of the remaining voters. Recently active ones come first.
-    fn hand_over(&mut self, except: &[VoterId]) {
+    fn transfer_leadership(&mut self, except: &[VoterId]) {
         if self.raft.raft.lead_transferee.is_some() {
             return;
         }
         let matched =
             |id: VoterId| self.raft.raft.prs().get(id.0).map_or(0, |progress| progress.matched);
         let voters = self.members.voters.keys().copied();
-        let stays = voters.filter(|id| *id != self.id && !except.contains(id));
-        let farthest = stays.max_by_key(|id| (self.is_active(*id), matched(*id)));
-        if let Some(farthest) = farthest {
-            self.raft.transfer_leader(farthest.0);
+        let remaining = voters.filter(|id| *id != self.id && !except.contains(id));
+        let successor = remaining.max_by_key(|id| (self.is_active(*id), matched(*id)));
+        if let Some(successor) = successor {
+            self.raft.transfer_leader(successor.0);
         }
     }
 }

@@ -12,55 +12,56 @@ use crate::mutant::{self, Mutant};
 
 std::thread_local! {
     /// Level of the frame that is being read or written. Other formats, such as JSON, have all fields.
-    static FRAME: Cell<Level> = const { Cell::new(Level::HIGHEST) };
+    static FRAME_LEVEL: Cell<Level> = const { Cell::new(Level::HIGHEST) };
     /// Highest level of the marks that the frame being read has shown.
-    static MARKED: Cell<Level> = const { Cell::new(Level::LOWEST) };
+    static MARKED_LEVEL: Cell<Level> = const { Cell::new(Level::LOWEST) };
     /// Highest level that is read.
-    static READABLE: Cell<Level> = const { Cell::new(Level::HIGHEST) };
+    static READABLE_LEVEL: Cell<Level> = const { Cell::new(Level::HIGHEST) };
 }
 
 /// Gives a variable its earlier value back, also after a panic.
-struct Restore(&'static std::thread::LocalKey<Cell<Level>>, Level);
+struct RestoreGuard(&'static std::thread::LocalKey<Cell<Level>>, Level);
 
-impl Drop for Restore {
+impl Drop for RestoreGuard {
     fn drop(&mut self) {
         self.0.set(self.1);
     }
 }
 
 /// Runs `work` as a daemon of `level` would: frames of a higher level cannot be decoded meanwhile.
-pub fn as_of<T>(level: Level, work: impl FnOnce() -> T) -> T {
-    let _restore = Restore(&READABLE, READABLE.replace(level.min(READABLE.get())));
+pub fn with_readable_level<T>(level: Level, work: impl FnOnce() -> T) -> T {
+    let _restore =
+        RestoreGuard(&READABLE_LEVEL, READABLE_LEVEL.replace(level.min(READABLE_LEVEL.get())));
     work()
 }
 
 /// Returns the highest level that can be decoded at the moment.
-pub fn readable() -> Level {
-    READABLE.get()
+pub fn readable_level() -> Level {
+    READABLE_LEVEL.get()
 }
 
 /// Reads or writes a frame of `level`. Also returns the level that the value has asked for, which is higher if writing has failed.
-pub(super) fn in_frame<T>(level: Level, work: impl FnOnce() -> T) -> (T, Level) {
-    let _restore = Restore(&FRAME, FRAME.replace(level));
-    (work(), FRAME.get())
+pub(super) fn with_frame_level<T>(level: Level, work: impl FnOnce() -> T) -> (T, Level) {
+    let _restore = RestoreGuard(&FRAME_LEVEL, FRAME_LEVEL.replace(level));
+    (work(), FRAME_LEVEL.get())
 }
 
 /// Reads a frame of `level`. Also returns the highest level that any of its parts belongs to.
 pub(super) fn read_frame<T>(level: Level, read: impl FnOnce() -> T) -> (T, Level) {
-    let _restore = Restore(&MARKED, MARKED.replace(Level::LOWEST));
-    (in_frame(level, read).0, MARKED.get())
+    let _restore = RestoreGuard(&MARKED_LEVEL, MARKED_LEVEL.replace(Level::LOWEST));
+    (with_frame_level(level, read).0, MARKED_LEVEL.get())
 }
 
-fn note_mark(level: Level) {
-    MARKED.set(MARKED.get().max(level));
+fn record_marker(level: Level) {
+    MARKED_LEVEL.set(MARKED_LEVEL.get().max(level));
 }
 
 /// Fails if the frame that is being written is below `level`. The codec then begins again at that level.
 fn require<E: ser::Error>(level: Level) -> Result<(), E> {
-    if FRAME.get() >= level {
+    if FRAME_LEVEL.get() >= level {
         return Ok(());
     }
-    FRAME.set(level);
+    FRAME_LEVEL.set(level);
     Err(E::custom("the value needs a higher level"))
 }
 
@@ -77,7 +78,7 @@ impl<const LEVEL: u8> Field<LEVEL> {
         T: Serialize + Default + PartialEq,
         S: Serializer,
     {
-        if FRAME.get() < Level(LEVEL) && *value == T::default() {
+        if FRAME_LEVEL.get() < Level(LEVEL) && *value == T::default() {
             return to.serialize_unit();
         }
         Variant::<LEVEL>::serialize(value, to)
@@ -92,7 +93,7 @@ impl<const LEVEL: u8> Field<LEVEL> {
         T: Deserialize<'de> + Default,
         D: Deserializer<'de>,
     {
-        if FRAME.get() < Level(LEVEL) {
+        if FRAME_LEVEL.get() < Level(LEVEL) {
             Ok(T::default())
         } else {
             Variant::<LEVEL>::deserialize(from)
@@ -122,10 +123,10 @@ impl<const LEVEL: u8> Variant<LEVEL> {
         T: Deserialize<'de>,
         D: Deserializer<'de>,
     {
-        if FRAME.get() < Level(LEVEL) {
+        if FRAME_LEVEL.get() < Level(LEVEL) {
             return Err(de::Error::custom("a variant of a higher level"));
         }
-        note_mark(Level(LEVEL));
+        record_marker(Level(LEVEL));
         T::deserialize(from)
     }
 }
@@ -133,7 +134,7 @@ impl<const LEVEL: u8> Variant<LEVEL> {
 /// Level of a mesh, which frames have from the third level on. A frame that names a level has that level, so that no daemon below
 /// it can apply the rise, or start from a snapshot after it.
 pub mod mesh_level {
-    use super::{Deserializer, Field, Level, Serializer, note_mark, require};
+    use super::{Deserializer, Field, Level, Serializer, record_marker, require};
 
     /// Writes the level.
     pub fn serialize<S: Serializer>(level: &Level, to: S) -> Result<S::Ok, S::Error> {
@@ -145,7 +146,7 @@ pub mod mesh_level {
 
     /// Reads the level.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Level, D::Error> {
-        Field::<3>::deserialize(from).inspect(|level| note_mark(*level))
+        Field::<3>::deserialize(from).inspect(|level| record_marker(*level))
     }
 }
 
@@ -158,7 +159,7 @@ impl InnerFrame {
     /// # Errors
     /// The outer frame is of a lower level.
     pub fn serialize<S: Serializer>(frame: &[u8], to: S) -> Result<S::Ok, S::Error> {
-        let level = Level::of_frame(frame);
+        let level = Level::for_frame(frame);
         if level <= Level::HIGHEST {
             require(level)?;
         }
@@ -171,7 +172,7 @@ impl InnerFrame {
     /// The frame is cut short.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
         let frame: Vec<u8> = serde_bytes::deserialize(from)?;
-        note_mark(Level::of_frame(&frame));
+        record_marker(Level::for_frame(&frame));
         Ok(frame)
     }
 }

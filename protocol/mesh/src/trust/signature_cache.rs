@@ -5,24 +5,24 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 /// Maximum number of valid signatures that are remembered.
-const PASSED_MAX: usize = 4_096;
+const CACHE_ENTRIES_MAX: usize = 4_096;
 
 /// Hash of a key, a signature and the signed message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Check([u8; 32]);
+pub(super) struct CacheKey([u8; 32]);
 
 #[derive(Debug, Default)]
-struct PassedChecks {
-    new: BTreeSet<Check>,
-    old: BTreeSet<Check>,
+struct SignatureCache {
+    new: BTreeSet<CacheKey>,
+    old: BTreeSet<CacheKey>,
 }
 
 thread_local! {
-    static PASSED: RefCell<PassedChecks> = RefCell::default();
+    static PASSED: RefCell<SignatureCache> = RefCell::default();
 }
 
-impl Check {
-    pub(super) fn of(public: &[u8; 32], signature: &[u8], message: &[u8]) -> Self {
+impl CacheKey {
+    pub(super) fn new(public: &[u8; 32], signature: &[u8], message: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new();
         // With the length, no part of the message counts as a part of the signature.
         hasher.update(public).update(&(signature.len() as u64).to_le_bytes());
@@ -30,17 +30,17 @@ impl Check {
     }
 
     /// Returns whether the same signature was found valid lately.
-    pub(super) fn was_passed(&self) -> bool {
-        PASSED.with_borrow(|passed| passed.new.contains(self) || passed.old.contains(self))
+    pub(super) fn is_cached(&self) -> bool {
+        PASSED.with_borrow(|cache| cache.new.contains(self) || cache.old.contains(self))
     }
 
     /// Remembers that the signature is valid.
-    pub(super) fn pass(self) {
-        PASSED.with_borrow_mut(|passed| {
-            if passed.new.len() >= PASSED_MAX / 2 {
-                passed.old = core::mem::take(&mut passed.new);
+    pub(super) fn mark_valid(self) {
+        PASSED.with_borrow_mut(|cache| {
+            if cache.new.len() >= CACHE_ENTRIES_MAX / 2 {
+                cache.old = core::mem::take(&mut cache.new);
             }
-            passed.new.insert(self);
+            cache.new.insert(self);
         });
     }
 }

@@ -4,30 +4,30 @@
 //! still need votes from the old set, and nobody is left to give them. So a removed voter answers each call for an election
 //! with a refusal that names the commit. raft-rs takes it over if the caller's log has that entry.
 
-use super::message::{MessageBody, Position, VoterMessage};
+use super::message::{LogPosition, MessageBody, VoterMessage};
 use super::message_streams::MessageStreams;
 use super::voter::Voter;
 use baton_base::id::{NodeId, VoterId};
 
 /// Removed voter. It promises nothing, and so needs no disk.
 #[derive(Debug)]
-pub struct Farewell {
+pub struct RemovedVoter {
     id: VoterId,
-    commit: Position,
+    commit: LogPosition,
     streams: MessageStreams,
 }
 
 impl Voter {
     /// Ends a voter that the log has removed.
-    pub fn farewell(self) -> Farewell {
+    pub fn into_removed(self) -> RemovedVoter {
         let (index, term) = self.raft.raft.raft_log.commit_info();
-        Farewell { id: self.id, commit: Position { index, term }, streams: self.streams }
+        RemovedVoter { id: self.id, commit: LogPosition { index, term }, streams: self.streams }
     }
 }
 
-impl Farewell {
+impl RemovedVoter {
     /// Returns the answer to a voter on the node `from` that calls for an election, and has missed the commit.
-    pub fn answer(&mut self, from: NodeId, message: &VoterMessage) -> Option<VoterMessage> {
+    pub fn respond(&mut self, from: NodeId, message: &VoterMessage) -> Option<VoterMessage> {
         let MessageBody::RequestVote { trial, commit, .. } = message.body else { return None };
         if message.to != self.id || commit.index >= self.commit.index {
             return None;

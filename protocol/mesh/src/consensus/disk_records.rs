@@ -10,7 +10,7 @@ use super::message::SnapshotMeta;
 use super::raft_types::{RaftEntry, RaftHardState};
 use super::storage::LogStore;
 use baton_base::codec::{self, DecodeError};
-use baton_base::disk::{Key, Value, Write};
+use baton_base::disk::{DiskKey, DiskValue, Write};
 use baton_base::id::{LogIndex, NodeId, Term, VoterId};
 
 /// Why a voter could not be restored from its disk. Its node does not start then, because the disk may have lost more.
@@ -30,7 +30,7 @@ pub enum RestoreError {
     },
     /// Records contradict each other.
     #[error("the stored log is broken: {0}")]
-    Broken(&'static str),
+    Corrupt(&'static str),
     /// raft-rs refused the stored state.
     #[error("the stored state was refused: {0}")]
     Refused(String),
@@ -38,16 +38,16 @@ pub enum RestoreError {
 
 /// Voter that a disk belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Identity {
+pub(super) struct VoterIdentity {
     pub voter: VoterId,
     pub node: NodeId,
     /// Number of starts, which keeps session numbers unique.
     pub starts: u64,
 }
 
-impl Identity {
-    pub(super) fn write(&self) -> Write {
-        (Key::Voter, Some(codec::encode(self).into()))
+impl VoterIdentity {
+    pub(super) fn to_write(&self) -> Write {
+        (DiskKey::Voter, Some(codec::encode(self).into()))
     }
 }
 
@@ -60,7 +60,7 @@ struct HardState {
 
 /// State on disk that binds a voter. The simulator uses it to check that every promise is backed by the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct DurableVoterState {
     /// Last term that the voter knows of.
     pub term: Term,
     /// Voter that got the vote in that term; 0 for none.
@@ -69,17 +69,17 @@ pub struct Kept {
     pub last: LogIndex,
 }
 
-impl Kept {
+impl DurableVoterState {
     /// Reads the state from disk. Unreadable records count as missing.
-    pub fn read(disk: &BTreeMap<Key, Value>) -> Self {
-        let state = disk.get(&Key::HardState).and_then(|bytes| codec::decode(bytes).ok());
+    pub fn read(disk: &BTreeMap<DiskKey, DiskValue>) -> Self {
+        let state = disk.get(&DiskKey::HardState).and_then(|bytes| codec::decode(bytes).ok());
         let state: HardState = state.unwrap_or_default();
-        let range = Key::Entry(LogIndex(0))..=Key::Entry(LogIndex(u64::MAX));
+        let range = DiskKey::Entry(LogIndex(0))..=DiskKey::Entry(LogIndex(u64::MAX));
         let last = match disk.range(range).next_back() {
-            Some((Key::Entry(index), _)) => *index,
+            Some((DiskKey::Entry(index), _)) => *index,
             _ => LogIndex(0),
         };
-        let snapshot = disk.get(&Key::Snapshot).and_then(|value| read_snapshot(value).ok());
+        let snapshot = disk.get(&DiskKey::Snapshot).and_then(|value| read_snapshot(value).ok());
         let covered = snapshot.map_or(LogIndex(0), |(meta, _)| meta.index);
         Self { term: Term(state.term), vote: state.vote, last: last.max(covered) }
     }
@@ -88,11 +88,11 @@ impl Kept {
 pub(super) fn write_hard_state(raft: &RaftHardState) -> Write {
     let state =
         HardState { term: raft.term, vote: VoterId(raft.vote), commit: LogIndex(raft.commit) };
-    (Key::HardState, Some(codec::encode(&state).into()))
+    (DiskKey::HardState, Some(codec::encode(&state).into()))
 }
 
 pub(super) fn write_entry(entry: &LogEntry) -> Write {
-    (Key::Entry(entry.index), Some(codec::encode(entry).into()))
+    (DiskKey::Entry(entry.index), Some(codec::encode(entry).into()))
 }
 
 /// Returns the write of a snapshot: the length of the metadata frame, that frame, the bytes. The bytes may exceed the
@@ -102,25 +102,25 @@ pub(super) fn write_snapshot(meta: &SnapshotMeta, data: &[u8]) -> Write {
     let mut value = (frame.len() as u64).to_le_bytes().to_vec();
     value.extend_from_slice(&frame);
     value.extend_from_slice(data);
-    (Key::Snapshot, Some(value.into()))
+    (DiskKey::Snapshot, Some(value.into()))
 }
 
 fn read_snapshot(value: &[u8]) -> Result<(SnapshotMeta, Arc<[u8]>), RestoreError> {
-    const SHORT: RestoreError = RestoreError::Broken("the snapshot is cut short");
-    let (length, rest) = value.split_first_chunk::<8>().ok_or(SHORT)?;
-    let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| SHORT)?;
-    let (frame, data) = rest.split_at_checked(length).ok_or(SHORT)?;
-    let meta: SnapshotMeta = read("snapshot", frame)?;
-    if !meta.fits(data) {
-        return Err(RestoreError::Broken("the snapshot does not match its hash"));
+    const TRUNCATED: RestoreError = RestoreError::Corrupt("the snapshot is cut short");
+    let (length, rest) = value.split_first_chunk::<8>().ok_or(TRUNCATED)?;
+    let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| TRUNCATED)?;
+    let (frame, data) = rest.split_at_checked(length).ok_or(TRUNCATED)?;
+    let meta: SnapshotMeta = decode_record("snapshot", frame)?;
+    if !meta.matches(data) {
+        return Err(RestoreError::Corrupt("the snapshot does not match its hash"));
     }
-    if !meta.members.is_sound() {
-        return Err(RestoreError::Broken("the snapshot names no sound membership"));
+    if !meta.members.is_consistent() {
+        return Err(RestoreError::Corrupt("the snapshot names no sound membership"));
     }
     Ok((meta, data.into()))
 }
 
-fn read<T: serde::de::DeserializeOwned>(
+fn decode_record<T: serde::de::DeserializeOwned>(
     what: &'static str,
     value: &[u8],
 ) -> Result<T, RestoreError> {
@@ -128,23 +128,25 @@ fn read<T: serde::de::DeserializeOwned>(
 }
 
 pub(super) struct StoredVoter {
-    pub identity: Identity,
+    pub identity: VoterIdentity,
     pub term: u64,
     pub log: LogStore,
     pub snapshot: Option<(SnapshotMeta, Arc<[u8]>)>,
 }
 
 /// Reads back the batches that a voter has written to its disk.
-pub(super) fn read_all(stored: &BTreeMap<Key, Value>) -> Result<StoredVoter, RestoreError> {
-    let identity = stored.get(&Key::Voter).ok_or(RestoreError::NoVoter)?;
-    let identity: Identity = read("voter", identity)?;
-    let snapshot = stored.get(&Key::Snapshot).map(|value| read_snapshot(value)).transpose()?;
+pub(super) fn read_stored_voter(
+    stored: &BTreeMap<DiskKey, DiskValue>,
+) -> Result<StoredVoter, RestoreError> {
+    let identity = stored.get(&DiskKey::Voter).ok_or(RestoreError::NoVoter)?;
+    let identity: VoterIdentity = decode_record("voter", identity)?;
+    let snapshot = stored.get(&DiskKey::Snapshot).map(|value| read_snapshot(value)).transpose()?;
     let mut entries = read_entries(stored)?;
-    let before = start_of_log(&mut entries, snapshot.as_ref().map(|(meta, _)| meta))?;
-    let begun = before.0 > 0 || !entries.is_empty();
-    let state = read_hard_state(stored, begun, snapshot.as_ref().map(|(meta, _)| meta))?;
+    let before = take_log_base(&mut entries, snapshot.as_ref().map(|(meta, _)| meta))?;
+    let has_log = before.0 > 0 || !entries.is_empty();
+    let state = read_hard_state(stored, has_log, snapshot.as_ref().map(|(meta, _)| meta))?;
     if state.commit > before.0 + entries.len() as u64 {
-        return Err(RestoreError::Broken("the log ends before its commit"));
+        return Err(RestoreError::Corrupt("the log ends before its commit"));
     }
     let term = state.term;
     let log = LogStore::new(state, before, entries, snapshot.clone());
@@ -152,58 +154,60 @@ pub(super) fn read_all(stored: &BTreeMap<Key, Value>) -> Result<StoredVoter, Res
 }
 
 fn read_hard_state(
-    stored: &BTreeMap<Key, Value>,
-    begun: bool,
+    stored: &BTreeMap<DiskKey, DiskValue>,
+    has_log: bool,
     snapshot: Option<&SnapshotMeta>,
 ) -> Result<RaftHardState, RestoreError> {
-    let state: HardState = match stored.get(&Key::HardState) {
-        Some(value) => read("hard state", value)?,
-        None if begun => return Err(RestoreError::Broken("the vote is missing")),
+    let state: HardState = match stored.get(&DiskKey::HardState) {
+        Some(value) => decode_record("hard state", value)?,
+        None if has_log => return Err(RestoreError::Corrupt("the vote is missing")),
         None => HardState::default(),
     };
     let (term, vote, commit) = (state.term, state.vote.0, state.commit.0);
     let raft = RaftHardState { term, vote, commit, ..RaftHardState::default() };
     if snapshot.is_some_and(|meta| meta.index.0 > raft.commit) {
-        return Err(RestoreError::Broken("the snapshot is newer than the commit"));
+        return Err(RestoreError::Corrupt("the snapshot is newer than the commit"));
     }
     Ok(raft)
 }
 
-fn read_entries(stored: &BTreeMap<Key, Value>) -> Result<VecDeque<RaftEntry>, RestoreError> {
-    let range = Key::Entry(LogIndex(0))..=Key::Entry(LogIndex(u64::MAX));
+fn read_entries(
+    stored: &BTreeMap<DiskKey, DiskValue>,
+) -> Result<VecDeque<RaftEntry>, RestoreError> {
+    let range = DiskKey::Entry(LogIndex(0))..=DiskKey::Entry(LogIndex(u64::MAX));
     let mut entries: VecDeque<RaftEntry> = VecDeque::new();
     for (key, value) in stored.range(range) {
-        let entry: LogEntry = read("entry", value)?;
-        if *key != Key::Entry(entry.index) {
-            return Err(RestoreError::Broken("an entry lies in another's place"));
+        let entry: LogEntry = decode_record("entry", value)?;
+        if *key != DiskKey::Entry(entry.index) {
+            return Err(RestoreError::Corrupt("an entry lies in another's place"));
         }
         let follows = |last: &RaftEntry| last.index + 1 == entry.index.0 && last.term <= entry.term;
         if entries.back().is_some_and(|last| !follows(last)) {
-            return Err(RestoreError::Broken("an entry is missing"));
+            return Err(RestoreError::Corrupt("an entry is missing"));
         }
         let raft = entry.to_raft();
-        entries.push_back(raft.map_err(|_| RestoreError::Broken("an entry has no meaning"))?);
+        entries.push_back(raft.map_err(|_| RestoreError::Corrupt("an entry has no meaning"))?);
     }
     Ok(entries)
 }
 
 /// Returns the index and term of the entry before the first one. If entries reach below the snapshot, the lowest of
 /// them takes that role, because no term before it is known.
-fn start_of_log(
+fn take_log_base(
     entries: &mut VecDeque<RaftEntry>,
     snapshot: Option<&SnapshotMeta>,
 ) -> Result<(u64, u64), RestoreError> {
     let base = snapshot.map_or((0, 0), |meta| (meta.index.0, meta.term.0));
     let Some((first, last)) = entries.front().zip(entries.back()) else { return Ok(base) };
     if first.index > base.0 + 1 || last.index < base.0 {
-        return Err(RestoreError::Broken("entries and snapshot do not meet"));
+        return Err(RestoreError::Corrupt("entries and snapshot do not meet"));
     }
     if first.index == base.0 + 1 {
         return Ok(base);
     }
     let at_snapshot = entries.iter().find(|entry| entry.index == base.0);
     if at_snapshot.is_some_and(|entry| entry.term != base.1) {
-        return Err(RestoreError::Broken("entries and snapshot contradict each other"));
+        return Err(RestoreError::Corrupt("entries and snapshot contradict each other"));
     }
     Ok(entries.pop_front().map_or(base, |entry| (entry.index, entry.term)))
 }

@@ -9,40 +9,40 @@ use crate::membership::RosterEntry;
 use baton_base::id::{NodeId, ZoneName};
 
 /// Number of circles of the whole mesh.
-const MESH_CIRCLES: usize = 6;
+const MESH_RINGS: usize = 6;
 
 /// Number of circles of each zone. Chunks spread within a zone, and on a single circle they would need many hops.
-const ZONE_CIRCLES: usize = 3;
+const ZONE_RINGS: usize = 3;
 
 /// Position on a circle, where distances wrap around.
-type CirclePosition = u64;
+type RingPosition = u64;
 
 /// Nodes sorted by their places.
 #[derive(Debug, Default)]
-struct Circle(Vec<(CirclePosition, NodeId)>);
+struct HashRing(Vec<(RingPosition, NodeId)>);
 
 /// All circles of a mesh.
 #[derive(Debug)]
-pub(super) struct Circles {
+pub(super) struct HashRings {
     /// Circles of each zone. `None` has those that small zones share.
-    zones: BTreeMap<Option<Option<ZoneName>>, [Circle; ZONE_CIRCLES]>,
+    zones: BTreeMap<Option<Option<ZoneName>>, [HashRing; ZONE_RINGS]>,
     shared: BTreeSet<Option<ZoneName>>,
-    mesh: [Circle; MESH_CIRCLES],
+    mesh: [HashRing; MESH_RINGS],
 }
 
-impl Circle {
+impl HashRing {
     fn sort(&mut self) {
         self.0.sort_unstable();
     }
 
-    /// Returns up to `reach` nodes on each side of `me`, whose position is `place`. `me` need not be on the circle.
-    fn beside(
+    /// Returns up to `reach` nodes on each side of `me`, whose position is `position`. `me` need not be on the circle.
+    fn neighbors(
         &self,
         me: NodeId,
-        place: CirclePosition,
+        position: RingPosition,
         reach: usize,
     ) -> impl Iterator<Item = NodeId> {
-        let at = self.0.partition_point(|it| *it < (place, me));
+        let at = self.0.partition_point(|it| *it < (position, me));
         let (before, after) = self.0.split_at(at);
         let next = after.iter().chain(before).map(|(_, node)| *node);
         let last = before.iter().rev().chain(after.iter().rev()).map(|(_, node)| *node);
@@ -51,22 +51,22 @@ impl Circle {
     }
 }
 
-impl Circles {
-    /// Builds the circles of these members. Zones of fewer than `least` members share one circle. If even
+impl HashRings {
+    /// Builds the circles of these members. Zones of fewer than `min_zone_size` members share one circle. If even
     /// that is too small, the smallest of the other zones shares it too.
-    pub(super) fn of(roster: &BTreeMap<NodeId, RosterEntry>, least: usize) -> Self {
-        let shared = zones_that_share(roster, least);
-        let mut zones: BTreeMap<_, [Circle; ZONE_CIRCLES]> = BTreeMap::new();
-        let mut mesh: [Circle; MESH_CIRCLES] = core::array::from_fn(|_| Circle::default());
+    pub(super) fn new(roster: &BTreeMap<NodeId, RosterEntry>, min_zone_size: usize) -> Self {
+        let shared = zones_that_share(roster, min_zone_size);
+        let mut zones: BTreeMap<_, [HashRing; ZONE_RINGS]> = BTreeMap::new();
+        let mut mesh: [HashRing; MESH_RINGS] = core::array::from_fn(|_| HashRing::default());
         for entry in roster.values() {
-            let places = places(entry.node);
-            let own = (!shared.contains(&entry.zone)).then(|| entry.zone.clone());
-            let circles = zones.entry(own).or_default().iter_mut().chain(&mut mesh);
-            for (circle, place) in circles.zip(places) {
-                circle.0.push((place, entry.node));
+            let positions = ring_positions(entry.node);
+            let zone_key = (!shared.contains(&entry.zone)).then(|| entry.zone.clone());
+            let rings = zones.entry(zone_key).or_default().iter_mut().chain(&mut mesh);
+            for (ring, position) in rings.zip(positions) {
+                ring.0.push((position, entry.node));
             }
         }
-        zones.values_mut().flatten().chain(&mut mesh).for_each(Circle::sort);
+        zones.values_mut().flatten().chain(&mut mesh).for_each(HashRing::sort);
         Self { zones, shared, mesh }
     }
 
@@ -77,21 +77,24 @@ impl Circles {
         zone: &Option<ZoneName>,
         reach: usize,
     ) -> impl Iterator<Item = NodeId> {
-        let own = (!self.shared.contains(zone)).then(|| zone.clone());
-        let circles = self.zones.get(&own).into_iter().flatten().zip(places(me));
-        circles.flat_map(move |(circle, place)| circle.beside(me, place, reach / ZONE_CIRCLES))
+        let zone_key = (!self.shared.contains(zone)).then(|| zone.clone());
+        let rings = self.zones.get(&zone_key).into_iter().flatten().zip(ring_positions(me));
+        rings.flat_map(move |(ring, position)| ring.neighbors(me, position, reach / ZONE_RINGS))
     }
 
     /// Returns the nodes next to `me` on each circle of the whole mesh.
     pub(super) fn in_mesh(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
-        let places = places(me).into_iter().skip(ZONE_CIRCLES);
-        self.mesh.iter().zip(places).flat_map(move |(circle, place)| circle.beside(me, place, 1))
+        let positions = ring_positions(me).into_iter().skip(ZONE_RINGS);
+        self.mesh
+            .iter()
+            .zip(positions)
+            .flat_map(move |(ring, position)| ring.neighbors(me, position, 1))
     }
 }
 
 fn zones_that_share(
     roster: &BTreeMap<NodeId, RosterEntry>,
-    least: usize,
+    min_zone_size: usize,
 ) -> BTreeSet<Option<ZoneName>> {
     let mut sizes: BTreeMap<Option<ZoneName>, usize> = BTreeMap::new();
     for entry in roster.values() {
@@ -102,7 +105,7 @@ fn zones_that_share(
     let mut shared = BTreeSet::new();
     let mut members = 0;
     for (size, zone) in ranked {
-        if size >= least && (members == 0 || members >= least) {
+        if size >= min_zone_size && (members == 0 || members >= min_zone_size) {
             break;
         }
         members += size;
@@ -112,12 +115,12 @@ fn zones_that_share(
 }
 
 /// Returns the places of a node: first those on its zone's circles, then those on the circles of the mesh.
-fn places(node: NodeId) -> [CirclePosition; ZONE_CIRCLES + MESH_CIRCLES] {
-    let mut bytes = [0; 8 * (ZONE_CIRCLES + MESH_CIRCLES)];
+fn ring_positions(node: NodeId) -> [RingPosition; ZONE_RINGS + MESH_RINGS] {
+    let mut bytes = [0; 8 * (ZONE_RINGS + MESH_RINGS)];
     blake3::Hasher::new().update(&node.0).finalize_xof().fill(&mut bytes);
-    let mut places = [0; ZONE_CIRCLES + MESH_CIRCLES];
-    for (place, bytes) in places.iter_mut().zip(bytes.chunks_exact(8)) {
-        *place = bytes.iter().fold(0, |place, byte| (place << 8) | u64::from(*byte));
+    let mut positions = [0; ZONE_RINGS + MESH_RINGS];
+    for (position, bytes) in positions.iter_mut().zip(bytes.chunks_exact(8)) {
+        *position = bytes.iter().fold(0, |position, byte| (position << 8) | u64::from(*byte));
     }
-    places
+    positions
 }
