@@ -9,9 +9,9 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId};
 use baton_mesh::membership::NodeAddress;
 use baton_protocol::node::{Node, Operation};
+use baton_rollout::cluster::balancers::{CertificateReport, CertificateState, Urgency};
+use baton_rollout::cluster::settings::definition::GroupDomains;
 use baton_rollout::domain::Domain;
-use baton_rollout::fleet::balancers::{CertificateReport, CertificateState, Urgency};
-use baton_rollout::fleet::settings::definition::Domains;
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;
@@ -64,7 +64,7 @@ pub(crate) fn start(node: NodeHandle) -> std::io::Result<()> {
 
 /// Part of the log for a balancer that an order has named.
 struct Wish {
-    domains: Domains,
+    domains: GroupDomains,
     asked_at: LogIndex,
     reported: CertificateReport,
     /// Other balancers that an order has named. One that has named itself could get certificates for the domains otherwise.
@@ -73,11 +73,11 @@ struct Wish {
 
 impl Wish {
     fn of(this: &Node, name: &GroupName) -> Option<Self> {
-        let (fleet, me) = (this.fleet(), this.id());
-        let group = fleet
+        let (cluster, me) = (this.cluster(), this.id());
+        let group = cluster
             .groups()
             .get(name)
-            .filter(|it| it.names_balancer(me) && this.agent().has_current_log())?;
+            .filter(|it| it.lists_balancer(me) && this.agent().has_current_log())?;
         let (definition, state) = (group.settings.definition.as_ref()?, &group.balancers);
         let others = definition.balancers.iter().filter(|it| **it != me && !state.off.contains(it));
         Some(Self {
@@ -85,7 +85,7 @@ impl Wish {
             asked_at: state.asked_at,
             reported: state.certificates.get(&me).map(|it| it.report.clone()).unwrap_or_default(),
             others: others
-                .filter_map(|it| Some((*it, fleet.members().get(it)?.addresses.clone())))
+                .filter_map(|it| Some((*it, cluster.members().get(it)?.addresses.clone())))
                 .collect_map(),
         })
     }
@@ -128,7 +128,7 @@ impl Front {
         let seen = node.look(move |this, _| {
             (
                 Wish::of(this, &name),
-                this.agent().has_current_log() && !this.fleet().groups().contains_key(&name),
+                this.agent().has_current_log() && !this.cluster().groups().contains_key(&name),
             )
         });
         let Some((wish, is_removed)) = seen.await else { return Ok(()) };
@@ -155,7 +155,7 @@ impl Front {
                     format!(
                         "nginx is prepared for other domains or another certificate than {0} has. Run there: baton server prepare -g {0} --domain {1} --certificate {2}",
                         self.group,
-                        wish.domains.in_words().replace(' ', ""),
+                        wish.domains.describe().replace(' ', ""),
                         if wish.domains.has_own_certificate { "FILE" } else { "none" }
                     ),
                 ),
@@ -167,7 +167,7 @@ impl Front {
                     format!(
                         "nginx has no site for {domain}: baton group set {} --domain {}",
                         self.group,
-                        wish.domains.in_words().replace(' ', "")
+                        wish.domains.describe().replace(' ', "")
                     ),
                 ),
                 Err(why) => (Urgency::Overdue, format!("baton cannot look after {domain}: {why}")),

@@ -10,9 +10,11 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
 use baton_mesh::membership::NodeAddress;
-use baton_rollout::agent::listing::{Applicant, Batch, List, Obstacle, allowed_ports, next_list};
-use baton_rollout::agent::reach::Claim;
-use baton_rollout::fleet::group::Ports;
+use baton_rollout::agent::address_choice::AddressPreference;
+use baton_rollout::agent::server_list::{
+    ListCandidate, ListDebouncer, ServerList, ServerListBlocker, allowed_ports, next_list,
+};
+use baton_rollout::cluster::group::Ports;
 use futures::StreamExt as _;
 
 use crate::driver::NodeHandle;
@@ -66,7 +68,7 @@ pub(crate) fn start(node: NodeHandle, socket: PathBuf) -> std::io::Result<()> {
 struct Keeper {
     group: GroupName,
     balancer: BalancerKind,
-    batch: Batch,
+    batch: ListDebouncer,
     /// Last attempt to find each member at its host: the time, the host, and the address at which its key has answered.
     proofs: BTreeMap<NodeId, (Instant, String, Option<IpAddr>)>,
     /// Last choice among the addresses of each member that has several, with its time.
@@ -81,7 +83,7 @@ impl Keeper {
         Self {
             group: group.clone(),
             balancer,
-            batch: Batch::default(),
+            batch: ListDebouncer::default(),
             proofs: BTreeMap::new(),
             choices: BTreeMap::new(),
             failure: None,
@@ -99,10 +101,12 @@ impl Keeper {
         // An old log, as from a restored disk, would remove servers.
         let (name, list, ports) = (group.clone(), seen.list.clone(), seen.ports.clone());
         let members = node.look(move |this, _| {
-            let (mut members, group) =
-                (Applicant::all(this.fleet(), &name, &list)?, this.fleet().groups().get(&name)?);
-            members.retain(|it| group.behind().is_none() || it.node == this.id());
-            let ports = allowed_ports(this.fleet(), this.id(), &name, (&list, &ports));
+            let (mut members, group) = (
+                ListCandidate::all(this.cluster(), &name, &list)?,
+                this.cluster().groups().get(&name)?,
+            );
+            members.retain(|it| group.external_balancer().is_none() || it.node == this.id());
+            let ports = allowed_ports(this.cluster(), this.id(), &name, (&list, &ports));
             let is_shared = group.shared_watchers().any(|it| it != this.id());
             let maintenance = group.maintenance().map(|suspension| suspension.id);
             this.agent().has_current_log().then_some((members, ports, is_shared, maintenance))
@@ -147,7 +151,7 @@ impl Keeper {
             self.failure = changed.err().map(|why| format!("cannot {change}: {why}"));
             match &self.failure {
                 None => tracing::info!(%group, change, "the balancer's servers follow the group"),
-                Some(_) => self.batch.failed(clock::now()),
+                Some(_) => self.batch.record_failure(clock::now()),
             }
         }
         let problems = self.problems(&backend.mandate, &members, &obstacles);
@@ -159,11 +163,15 @@ impl Keeper {
     }
 
     /// Gives each member that has several addresses the one at which this node reaches it.
-    async fn choose(&mut self, members: &mut [Applicant], mandate: &Mandate, ports: &[Ports]) {
+    async fn choose(&mut self, members: &mut [ListCandidate], mandate: &Mandate, ports: &[Ports]) {
         let (now, mut earlier) = (clock::now(), std::mem::take(&mut self.choices));
-        let claim = if mandate.is_shared { Claim::Yields } else { Claim::Stays };
+        let claim = if mandate.is_shared {
+            AddressPreference::Converge
+        } else {
+            AddressPreference::KeepCurrent
+        };
         // A member that cannot get into the list is not to make this node connect anywhere.
-        let may_be_listed = |it: &Applicant| {
+        let may_be_listed = |it: &ListCandidate| {
             (it.is_admitted || it.listed(&mandate.list).is_some())
                 && ports.iter().any(|known| known.service == it.ports.service)
         };
@@ -182,7 +190,9 @@ impl Keeper {
                                 member.announced.iter().map(NodeAddress::as_str).collect();
                             let target =
                                 Target { node: member.node, announced, ports: member.ports };
-                            let at = target.choose(member.present(&mandate.list), claim).await;
+                            let at = target
+                                .choose(member.listed_address_index(&mandate.list), claim)
+                                .await;
                             (now, member.announced.get(at)?.clone())
                         }
                     };
@@ -195,8 +205,12 @@ impl Keeper {
     }
 
     /// Returns the addresses at which members have proved their keys. Those that the list has at their present IP address are not asked.
-    async fn prove(&mut self, members: &[Applicant], list: &List) -> BTreeMap<NodeId, IpAddr> {
-        let needs_proof = |it: &&Applicant| match it.listed(list) {
+    async fn prove(
+        &mut self,
+        members: &[ListCandidate],
+        list: &ServerList,
+    ) -> BTreeMap<NodeId, IpAddr> {
+        let needs_proof = |it: &&ListCandidate| match it.listed(list) {
             Some(entry) => {
                 Some(&*entry.host) != it.host()
                     || entry.ports != it.ports
@@ -226,25 +240,25 @@ impl Keeper {
     fn problems(
         &self,
         mandate: &Mandate,
-        members: &[Applicant],
-        obstacles: &BTreeMap<NodeName, Obstacle>,
+        members: &[ListCandidate],
+        obstacles: &BTreeMap<NodeName, ServerListBlocker>,
     ) -> Vec<(String, String)> {
         let (group, balancer) = (&self.group, self.balancer.name());
         let apply = self.balancer.apply_command(group.as_str(), &mandate.file);
-        let problem = |(server, obstacle): (&NodeName, &Obstacle)| match obstacle {
-            Obstacle::NotAdmitted => (
+        let problem = |(server, obstacle): (&NodeName, &ServerListBlocker)| match obstacle {
+            ServerListBlocker::NotAdmitted => (
                 format!(
                     "{server} has joined {group} by its own configuration, and so does not get into {balancer}"
                 ),
                 format!("if it belongs there: baton server allow {server} --group {group}"),
             ),
-            Obstacle::OtherPort => (
+            ServerListBlocker::OtherPort => (
                 format!(
                     "{server} names other ports than the servers of {group} have in {balancer}"
                 ),
                 format!("if they are right, beside {balancer}: {apply}"),
             ),
-            Obstacle::Unproven => (
+            ServerListBlocker::Unproven => (
                 format!(
                     "{server} does not answer with its key at the address that it has announced ({}), so {balancer} does not get that address",
                     Vec::from_iter(
@@ -270,7 +284,7 @@ impl Keeper {
 }
 
 /// Describes a change, as in "add web3, remove web1".
-fn in_words(old: &List, new: &List) -> String {
+fn in_words(old: &ServerList, new: &ServerList) -> String {
     let gone = old.keys().filter(|it| !new.contains_key(*it)).map(|name| format!("remove {name}"));
     let others = new.iter().filter_map(|(name, entry)| match old.get(name) {
         None => Some(format!("add {name}")),

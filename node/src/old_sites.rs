@@ -22,7 +22,7 @@ pub(crate) async fn report(node: NodeHandle, config: Arc<Config>) {
     loop {
         let found = groups(&config);
         if found != reported {
-            node.feed(Input::OldSites(found.clone())).await;
+            node.feed(Input::LegacySites(found.clone())).await;
         }
         if found.is_empty() {
             return;

@@ -71,7 +71,7 @@ impl Reloader {
             let known = sources.clone();
             let seen = self.node.look(move |this, now| {
                 let is_member = |name: &_| {
-                    this.fleet()
+                    this.cluster()
                         .groups()
                         .get(name)
                         .is_some_and(|it| it.members.contains_key(&this.id()))

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use baton_balancer::domains::challenge::own_address;
 use baton_balancer::entrance::Entrance;
-use baton_rollout::agent::visit::NEW_ANSWERS_WITHIN;
+use baton_rollout::agent::visit::NEW_RESPONSE_TIMEOUT;
 use baton_service::visit::Visitor;
-use baton_spec::question::HttpQuestion;
+use baton_spec::http_probe::HttpProbeOptions;
 
 /// Returns the address of a site's front page, and a visitor that comes in there.
 pub(crate) fn visitor(Entrance { address, site, path, .. }: &Entrance) -> (String, Visitor) {
@@ -16,7 +16,8 @@ pub(crate) fn visitor(Entrance { address, site, path, .. }: &Entrance) -> (Strin
         host += &format!(":{}", address.port());
     }
     let (url, headers) = (format!("{scheme}://{host}{path}"), [("host".to_owned(), host)].into());
-    let question = HttpQuestion { headers, has_tls: site.is_https, ..HttpQuestion::default() };
+    let question =
+        HttpProbeOptions { headers, has_tls: site.is_https, ..HttpProbeOptions::default() };
     (
         url,
         Visitor {
@@ -24,7 +25,7 @@ pub(crate) fn visitor(Entrance { address, site, path, .. }: &Entrance) -> (Strin
             question,
             site: None,
             user: None,
-            within: NEW_ANSWERS_WITHIN,
+            within: NEW_RESPONSE_TIMEOUT,
         },
     )
 }

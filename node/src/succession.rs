@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::codec;
 use baton_base::id::MeshId;
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 
 use crate::disk::DiskError;
 use baton_files::error::StoreError;
@@ -58,7 +58,7 @@ pub fn failed(path: &Path) -> impl Fn(io::Error) -> SuccessionError {
 }
 
 /// Returns the state that a founder begins with, if it has inherited one.
-pub(crate) fn inherited(data_dir: &Path) -> Result<Option<Fleet>, SuccessionError> {
+pub(crate) fn inherited(data_dir: &Path) -> Result<Option<ClusterState>, SuccessionError> {
     let path = data_dir.join(INHERITED);
     match std::fs::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

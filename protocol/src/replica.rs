@@ -1,4 +1,4 @@
-//! Keeps a node's [`Fleet`] up to date with the log.
+//! Keeps a node's [`ClusterState`] up to date with the log.
 //!
 //! A voter gets committed entries from the consensus. Every other node is a follower: the leader pushes new
 //! entries to the followers, and a follower pulls missed entries from a voter. The owner of the
@@ -24,26 +24,26 @@ use baton_base::mutant::{self, Mutant};
 use baton_base::time::{Instant, earliest};
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::membership::Roster;
-use baton_rollout::fleet::event::Event;
-use baton_rollout::fleet::{Applied, Fleet};
+use baton_rollout::cluster::event::ClusterEvent;
+use baton_rollout::cluster::{AppliedEntry, ClusterState};
 
-use push::Push;
-use snapshot_transfer::{Download, Offer};
+use push::PushQueue;
+use snapshot_transfer::{Download, OfferedSnapshot};
 
 /// Maximum size of the entries in one frame, in bytes. Keeps the frame under the limit for control frames.
 const ENTRY_BYTES_PER_FRAME: usize = 512 * 1024;
 
 /// Timeout of a request. After it, another neighbor is asked.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum delay before applied entries are written to disk, and the additional delay for each MiB of state,
 /// as every write contains the whole state. Entries lost in a crash can be fetched from the mesh.
-const KEEP_WITHIN: Duration = Duration::from_secs(5);
-const KEEP_WITHIN_MIB: Duration = Duration::from_secs(5);
+const PERSIST_DELAY: Duration = Duration::from_secs(5);
+const PERSIST_DELAY_PER_MIB: Duration = Duration::from_secs(5);
 
-/// Maximum delay before a change of the members or voters is written to disk, instead of [`KEEP_WITHIN`]. A node that
+/// Maximum delay before a change of the members or voters is written to disk, instead of [`PERSIST_DELAY`]. A node that
 /// is restarted without them does not know whom to believe.
-const KEEP_MEMBERS_WITHIN: Duration = Duration::from_millis(100);
+const MEMBERS_PERSIST_DELAY: Duration = Duration::from_millis(100);
 
 /// Message between two replicas.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -136,7 +136,7 @@ pub enum Input {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
     /// An entry was applied.
-    Applied(Arc<Applied>),
+    Applied(Arc<AppliedEntry>),
     /// The entry at this index is of a level that this node does not understand. Neither it nor a later one is applied.
     Stopped(LogIndex, Level),
     /// The whole state was replaced by a snapshot.
@@ -144,11 +144,11 @@ pub enum Output {
     /// Send this message to a neighbor.
     Send(NodeId, LogMessage),
     /// Send this message to a node, if it is a neighbor and a follower.
-    Tell(NodeId, LogMessage),
+    SendIfFollower(NodeId, LogMessage),
     /// Spread these entries to all followers. The index is that of the first.
     Push(LogIndex, Vec<CommittedEntry>),
     /// Write this state to disk when convenient.
-    Keep(Arc<[u8]>),
+    Persist(Arc<[u8]>),
     /// Snapshot that the consensus needed; `None` if it could not be fetched.
     Fetched(LogIndex, Option<Vec<u8>>),
 }
@@ -161,16 +161,16 @@ pub struct Replica {
     tail_max: usize,
     tail_bytes: usize,
     /// Snapshot that other nodes may fetch.
-    offered: Option<Offer>,
+    offered: Option<OfferedSnapshot>,
     pulling: Option<(NodeId, Instant)>,
     download: Option<Download>,
-    push: Push,
-    leads: bool,
+    push: PushQueue,
+    is_leader: bool,
     stopped_at: Option<(LogIndex, Level)>,
-    unkept: bool,
-    keep_at: Option<Instant>,
+    is_dirty: bool,
+    persist_at: Option<Instant>,
     /// Additional delay before the next write, by the size of the last one.
-    keep_pause: Duration,
+    persist_backoff: Duration,
     outputs: VecDeque<Output>,
 }
 
@@ -181,8 +181,8 @@ impl Replica {
     }
 
     /// Returns the replicated state, as far as this node has applied the log.
-    pub fn fleet(&self) -> &Fleet {
-        self.state.fleet()
+    pub fn cluster(&self) -> &ClusterState {
+        self.state.cluster()
     }
 
     /// Returns the members in the replicated state.
@@ -200,35 +200,41 @@ impl Replica {
     }
 
     fn apply(&mut self, now: Instant, index: LogIndex, entry: CommittedEntry) {
-        if index != self.fleet().applied().next() {
+        if index != self.cluster().applied().next() {
             return; // already applied, or after a gap that a pull will fill
         }
         if let CommittedEntry::Command(command) = &entry
-            && self.is_unreadable(index, command)
+            && self.stop_if_unreadable(index, command)
         {
             return;
         }
-        let step = ReplicatedState::after(core::mem::take(&mut self.state), entry);
+        let step = ReplicatedState::apply(core::mem::take(&mut self.state), entry);
         let Transition { entry, applied, state } = step;
         self.state = state;
-        if self.leads {
-            let members = self.state.fleet().members().len();
+        if self.is_leader {
+            let members = self.state.cluster().members().len();
             self.push.add(now, Arc::clone(&entry), &applied, members);
         }
         let changes_members = matches!(*entry, CommittedEntry::Voters(_))
-            || applied.outcome.as_ref().is_ok_and(|events| events.contains(&Event::RosterChanged));
-        self.keep_within(now, if changes_members { KEEP_MEMBERS_WITHIN } else { KEEP_WITHIN });
-        self.keep_for_followers(index, entry);
+            || applied
+                .outcome
+                .as_ref()
+                .is_ok_and(|events| events.contains(&ClusterEvent::RosterChanged));
+        self.schedule_persist(
+            now,
+            if changes_members { MEMBERS_PERSIST_DELAY } else { PERSIST_DELAY },
+        );
+        self.append_to_tail(index, entry);
         self.outputs.push_back(Output::Applied(applied));
     }
 
     /// Returns the entry at which this node has stopped, because it cannot read it, and the level of that entry.
     pub fn stopped_at(&self) -> Option<(LogIndex, Level)> {
-        self.stopped_at.filter(|(index, _)| *index > self.fleet().applied())
+        self.stopped_at.filter(|(index, _)| *index > self.cluster().applied())
     }
 
     /// Stops at an entry or a snapshot of a higher level. A node that went on without it would differ from the mesh for ever.
-    fn is_unreadable(&mut self, index: LogIndex, frame: &[u8]) -> bool {
+    fn stop_if_unreadable(&mut self, index: LogIndex, frame: &[u8]) -> bool {
         let level = Level::for_frame(frame);
         if level <= codec::readable_level() || mutant::active(Mutant::UnknownEntrySkipped) {
             return false;
@@ -240,34 +246,34 @@ impl Replica {
         true
     }
 
-    fn keep_for_followers(&mut self, index: LogIndex, entry: Arc<CommittedEntry>) {
-        self.tail_bytes += size_of(&entry);
+    fn append_to_tail(&mut self, index: LogIndex, entry: Arc<CommittedEntry>) {
+        self.tail_bytes += entry_size(&entry);
         self.tail.push_back((index, entry));
         while self.tail.len() > self.tail_max || self.tail_bytes > LOG_TAIL_BYTES {
             let Some((_, oldest)) = self.tail.pop_front() else { return };
-            self.tail_bytes -= size_of(&oldest);
+            self.tail_bytes -= entry_size(&oldest);
         }
     }
 
     fn install(&mut self, now: Instant, index: LogIndex, bytes: &[u8]) {
-        if self.is_unreadable(index, bytes) {
+        if self.stop_if_unreadable(index, bytes) {
             return;
         }
-        let Ok(fleet) = codec::decode_large::<Fleet>(bytes) else { return };
-        if fleet.applied() <= self.fleet().applied() {
+        let Ok(cluster) = codec::decode_large::<ClusterState>(bytes) else { return };
+        if cluster.applied() <= self.cluster().applied() {
             return;
         }
-        self.state = Arc::new(fleet.into());
+        self.state = Arc::new(cluster.into());
         self.tail.clear();
         self.tail_bytes = 0;
-        self.push.drop_all();
-        self.keep_within(now, KEEP_MEMBERS_WITHIN);
+        self.push.clear();
+        self.schedule_persist(now, MEMBERS_PERSIST_DELAY);
         self.outputs.push_back(Output::Replaced);
     }
 
-    fn keep_within(&mut self, now: Instant, delay: Duration) {
-        self.unkept = true;
-        self.keep_at = earliest(self.keep_at, Some(now.after(delay + self.keep_pause)));
+    fn schedule_persist(&mut self, now: Instant, delay: Duration) {
+        self.is_dirty = true;
+        self.persist_at = earliest(self.persist_at, Some(now.after(delay + self.persist_backoff)));
     }
 
     fn pull(&mut self, now: Instant, from: NodeId) {
@@ -275,30 +281,32 @@ impl Replica {
         if waiting || self.download.is_some() || self.stopped_at().is_some() {
             return;
         }
-        self.pulling = Some((from, now.after(ANSWER_WITHIN)));
-        let after = self.fleet().applied();
+        self.pulling = Some((from, now.after(RESPONSE_TIMEOUT)));
+        let after = self.cluster().applied();
         self.outputs.push_back(Output::Send(from, LogMessage::Pull { after }));
     }
 
-    fn take(&mut self, now: Instant, from: NodeId, message: LogMessage) {
+    fn handle_message(&mut self, now: Instant, from: NodeId, message: LogMessage) {
         match message {
             LogMessage::Pull { after } => self.serve(from, after),
-            LogMessage::Entries { first, entries } => self.take_entries(now, from, first, entries),
+            LogMessage::Entries { first, entries } => {
+                self.handle_entries(now, from, first, entries)
+            }
             LogMessage::Snapshot { index, hash, length } => {
                 if self.pulling.take().is_some_and(|(asked, _)| asked == from)
-                    && index > self.fleet().applied()
+                    && index > self.cluster().applied()
                 {
                     self.start_download(now, from, index, hash, length, false);
                 }
             }
             LogMessage::PullPiece { hash, offset } => self.serve_piece(from, hash, offset),
             LogMessage::Piece { hash, offset, bytes } => {
-                self.take_piece(now, from, hash, offset, &bytes);
+                self.handle_piece(now, from, hash, offset, &bytes);
             }
         }
     }
 
-    fn take_entries(
+    fn handle_entries(
         &mut self,
         now: Instant,
         from: NodeId,
@@ -307,7 +315,7 @@ impl Replica {
     ) {
         let asked = self.pulling.is_some_and(|(asked, _)| asked == from);
         let full = entries.len() >= ENTRIES_PER_FRAME;
-        let gap = first > self.fleet().applied().next();
+        let gap = first > self.cluster().applied().next();
         // No real log reaches an index that overflows: ignore the rest.
         for (offset, entry) in (0..).zip(entries) {
             let Some(index) = first.0.checked_add(offset) else { break };
@@ -322,7 +330,7 @@ impl Replica {
     }
 
     fn serve(&mut self, to: NodeId, after: LogIndex) {
-        if after >= self.fleet().applied() {
+        if after >= self.cluster().applied() {
             let (first, entries) = (after.next(), Vec::new());
             return self
                 .outputs
@@ -330,8 +338,8 @@ impl Replica {
         }
         let kept = self.tail.front().is_some_and(|(first, _)| *first <= after.next());
         let message = if kept {
-            let wanted = self.tail.iter().skip_while(|(index, _)| *index <= after);
-            let entries = first_that_fit(wanted.map(|(_, entry)| entry.as_ref()));
+            let requested = self.tail.iter().skip_while(|(index, _)| *index <= after);
+            let entries = first_that_fit(requested.map(|(_, entry)| entry.as_ref()));
             LogMessage::Entries { first: after.next(), entries }
         } else {
             let (index, hash, bytes) = self.snapshot();
@@ -340,14 +348,14 @@ impl Replica {
         self.outputs.push_back(Output::Send(to, message));
     }
 
-    fn keep(&mut self, now: Instant) {
-        if self.unkept && self.keep_at.is_some_and(|at| at <= now) {
-            self.unkept = false;
-            self.keep_at = None;
+    fn persist_if_due(&mut self, now: Instant) {
+        if self.is_dirty && self.persist_at.is_some_and(|at| at <= now) {
+            self.is_dirty = false;
+            self.persist_at = None;
             let bytes = Arc::clone(&self.state.snapshot().1);
             let mib = u32::try_from(bytes.len() >> 20).unwrap_or(u32::MAX);
-            self.keep_pause = KEEP_WITHIN_MIB.saturating_mul(mib);
-            self.outputs.push_back(Output::Keep(bytes));
+            self.persist_backoff = PERSIST_DELAY_PER_MIB.saturating_mul(mib);
+            self.outputs.push_back(Output::Persist(bytes));
         }
     }
 }
@@ -356,14 +364,14 @@ impl Replica {
 fn first_that_fit<'a>(entries: impl Iterator<Item = &'a CommittedEntry>) -> Vec<CommittedEntry> {
     let mut bytes = 0;
     let fits = |entry: &&CommittedEntry| {
-        bytes += size_of(entry);
+        bytes += entry_size(entry);
         bytes <= ENTRY_BYTES_PER_FRAME
     };
     entries.take(ENTRIES_PER_FRAME).take_while(fits).cloned().collect()
 }
 
 /// Returns the size of an entry in bytes, rounded up for entries without a command.
-fn size_of(entry: &CommittedEntry) -> usize {
+fn entry_size(entry: &CommittedEntry) -> usize {
     match entry {
         CommittedEntry::Command(command) => command.len(),
         CommittedEntry::Voters(_) | CommittedEntry::Nothing => 1024,
@@ -387,9 +395,9 @@ impl Machine for Replica {
             Input::Fetch { from, index, hash, length } => {
                 self.start_download(now, from, index, hash, length, true);
             }
-            Input::Ahead(node, index) if index > self.fleet().applied() => self.pull(now, node),
+            Input::Ahead(node, index) if index > self.cluster().applied() => self.pull(now, node),
             Input::Ahead(..) => {}
-            Input::Message(from, message) => self.take(now, from, message),
+            Input::Message(from, message) => self.handle_message(now, from, message),
             Input::Down(node) => {
                 self.pulling = self.pulling.filter(|(asked, _)| *asked != node);
                 if self.download.as_ref().is_some_and(|download| download.from == node) {
@@ -397,12 +405,12 @@ impl Machine for Replica {
                 }
             }
             Input::Lead(leads) => {
-                self.leads = leads;
-                self.push.drop_all();
+                self.is_leader = leads;
+                self.push.clear();
             }
         }
-        self.outputs.extend(self.push.take(now, self.state.fleet().applied()));
-        self.keep(now);
+        self.outputs.extend(self.push.take(now, self.state.cluster().applied()));
+        self.persist_if_due(now);
     }
 
     fn poll_output(&mut self) -> Option<Output> {
@@ -410,14 +418,14 @@ impl Machine for Replica {
     }
 
     fn poll_timeout(&self) -> Option<Instant> {
-        let answer = self.pulling.map(|(_, deadline)| deadline);
+        let response = self.pulling.map(|(_, deadline)| deadline);
         let piece = self.download.as_ref().map(|download| download.deadline);
-        [answer, piece, self.keep_at, self.push.due()].into_iter().fold(None, earliest)
+        [response, piece, self.persist_at, self.push.due()].into_iter().fold(None, earliest)
     }
 
     fn check(&self) {
         let Some(((first, _), (last, _))) = self.tail.front().zip(self.tail.back()) else { return };
-        let (applied, kept) = (self.fleet().applied(), self.tail.len() as u64);
+        let (applied, kept) = (self.cluster().applied(), self.tail.len() as u64);
         assertion::invariant(*last == applied && last.0 - first.0 + 1 == kept, || {
             format!("{kept} entries from {first} to {last} are kept at entry {applied}")
         });

@@ -1,6 +1,6 @@
 //! Replicated state at one log index, shared by all nodes that have reached it.
 //!
-//! [`Fleet::apply`] is a pure function: the same entry applied to the same state gives the same result. A
+//! [`ClusterState::apply`] is a pure function: the same entry applied to the same state gives the same result. A
 //! daemon owns its state and changes it in place. A simulator whose nodes all begin with one state computes
 //! each entry once for all of them, and encodes each snapshot once.
 
@@ -10,31 +10,31 @@ use baton_base::codec;
 use baton_base::id::ChunkHash;
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::membership::{Roster, RosterEntry};
-use baton_rollout::fleet::event::Event;
-use baton_rollout::fleet::{Applied, Fleet};
+use baton_rollout::cluster::event::ClusterEvent;
+use baton_rollout::cluster::{AppliedEntry, ClusterState};
 
 /// Replicated state at one log index.
 #[derive(Debug, Default)]
 pub struct ReplicatedState {
-    fleet: Fleet,
+    cluster: ClusterState,
     snapshot: OnceLock<Snapshot>,
-    members: Members,
+    members: RosterCache,
     next: OnceLock<Transition>,
 }
 
 /// Members in the form that membership uses, computed on first use.
 #[derive(Clone, Debug, Default)]
-struct Members {
+struct RosterCache {
     roster: OnceLock<Arc<Roster>>,
     /// Last roster that was computed. It is reused if the members are unchanged.
-    before: Option<Arc<Roster>>,
+    previous: Option<Arc<Roster>>,
 }
 
-impl Members {
-    fn of(&self, fleet: &Fleet) -> &Arc<Roster> {
+impl RosterCache {
+    fn get(&self, cluster: &ClusterState) -> &Arc<Roster> {
         self.roster.get_or_init(|| {
-            let roster = roster_of(fleet);
-            match &self.before {
+            let roster = build_roster(cluster);
+            match &self.previous {
                 Some(before) if **before == roster => Arc::clone(before),
                 _ => Arc::new(roster),
             }
@@ -42,23 +42,24 @@ impl Members {
     }
 
     /// Returns the members after an entry was applied.
-    fn after(&self, applied: &Applied) -> Self {
-        let concerns =
-            |event: &Event| matches!(event, Event::RosterChanged | Event::VoterAllotted(..));
+    fn after(&self, applied: &AppliedEntry) -> Self {
+        let concerns = |event: &ClusterEvent| {
+            matches!(event, ClusterEvent::RosterChanged | ClusterEvent::VoterAllotted(..))
+        };
         if !applied.outcome.iter().flatten().any(concerns) {
             return self.clone();
         }
-        let before = self.roster.get().or(self.before.as_ref()).cloned();
-        Self { roster: OnceLock::new(), before }
+        let before = self.roster.get().or(self.previous.as_ref()).cloned();
+        Self { roster: OnceLock::new(), previous: before }
     }
 }
 
-fn roster_of(fleet: &Fleet) -> Roster {
-    let entries = fleet.members().iter().map(|(node, member)| RosterEntry {
+fn build_roster(cluster: &ClusterState) -> Roster {
+    let entries = cluster.members().iter().map(|(node, member)| RosterEntry {
         node: *node,
         zone: member.zone.clone(),
         addresses: member.addresses.clone(),
-        voter: fleet.votes(*node),
+        voter: cluster.is_voter(*node),
     });
     entries.collect()
 }
@@ -72,61 +73,71 @@ pub struct Transition {
     /// Entry that was applied.
     pub entry: Arc<CommittedEntry>,
     /// Changes that the entry made.
-    pub applied: Arc<Applied>,
+    pub applied: Arc<AppliedEntry>,
     /// State after the entry.
     pub state: Arc<ReplicatedState>,
 }
 
-impl From<Fleet> for ReplicatedState {
-    fn from(fleet: Fleet) -> Self {
-        Self::with(fleet, Members::default())
+impl From<ClusterState> for ReplicatedState {
+    fn from(cluster: ClusterState) -> Self {
+        Self::with_members(cluster, RosterCache::default())
     }
 }
 
 impl ReplicatedState {
     /// Returns the replicated state of the fleet.
-    pub fn fleet(&self) -> &Fleet {
-        &self.fleet
+    pub fn cluster(&self) -> &ClusterState {
+        &self.cluster
     }
 
     /// Returns the members in the form that membership uses.
     pub fn roster(&self) -> &Arc<Roster> {
-        self.members.of(&self.fleet)
+        self.members.get(&self.cluster)
     }
 
     /// Returns the encoded state and its hash.
     pub fn snapshot(&self) -> &Snapshot {
         self.snapshot.get_or_init(|| {
-            let bytes: Arc<[u8]> = codec::encode(&self.fleet).into();
+            let bytes: Arc<[u8]> = codec::encode(&self.cluster).into();
             (ChunkHash(*blake3::hash(&bytes).as_bytes()), bytes)
         })
     }
 
     /// Applies `entry`, which must be the next one in the log.
-    pub fn after(this: Arc<Self>, entry: CommittedEntry) -> Transition {
+    pub fn apply(this: Arc<Self>, entry: CommittedEntry) -> Transition {
         match Arc::try_unwrap(this) {
-            Ok(mut own) => match own.next.take() {
+            Ok(mut owned) => match owned.next.take() {
                 Some(next) if *next.entry == entry => next,
-                _ => Self::take(core::mem::take(&mut own.fleet), &own.members, entry),
+                _ => Self::compute_transition(
+                    core::mem::take(&mut owned.cluster),
+                    &owned.members,
+                    entry,
+                ),
             },
             Err(shared) => {
-                let take = || Self::take(shared.fleet.clone(), &shared.members, entry.clone());
-                let next = shared.next.get_or_init(take);
+                let compute = || {
+                    Self::compute_transition(shared.cluster.clone(), &shared.members, entry.clone())
+                };
+                let next = shared.next.get_or_init(compute);
                 // A different entry may be cached, although no correct consensus commits two at one index.
-                if *next.entry == entry { next.clone() } else { take() }
+                if *next.entry == entry { next.clone() } else { compute() }
             }
         }
     }
 
-    fn take(mut fleet: Fleet, before: &Members, entry: CommittedEntry) -> Transition {
-        let applied = fleet.apply(fleet.applied().next(), &entry);
+    fn compute_transition(
+        mut cluster: ClusterState,
+        before: &RosterCache,
+        entry: CommittedEntry,
+    ) -> Transition {
+        let applied = cluster.apply(cluster.applied().next(), &entry);
         let members = before.after(&applied);
-        let state = Arc::new(Self::with(fleet, members));
+        let state = Arc::new(Self::with_members(cluster, members));
         Transition { entry: Arc::new(entry), applied: Arc::new(applied), state }
     }
 
-    fn with(fleet: Fleet, members: Members) -> Self {
-        Self { fleet, snapshot: OnceLock::new(), members, next: OnceLock::new() }
+    fn with_members(cluster: ClusterState, members: RosterCache) -> Self {
+        Self { cluster, snapshot: OnceLock::new(), members, next: OnceLock::new() }
     }
 }
 
@@ -145,29 +156,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_takes_the_same_entry_at_the_same_state_shares_what_comes_of_it() {
+    fn same_entry_on_the_same_state_shares_the_result() {
         let start = Arc::new(ReplicatedState::default());
-        let one = ReplicatedState::after(Arc::clone(&start), CommittedEntry::Nothing);
-        let two = ReplicatedState::after(Arc::clone(&start), CommittedEntry::Nothing);
+        let one = ReplicatedState::apply(Arc::clone(&start), CommittedEntry::Nothing);
+        let two = ReplicatedState::apply(Arc::clone(&start), CommittedEntry::Nothing);
         assert!(Arc::ptr_eq(&one.state, &two.state) && Arc::ptr_eq(&one.applied, &two.applied));
         assert!(Arc::ptr_eq(&one.entry, &two.entry));
-        let last = ReplicatedState::after(start, CommittedEntry::Nothing);
+        let last = ReplicatedState::apply(start, CommittedEntry::Nothing);
         assert!(Arc::ptr_eq(&one.state, &last.state), "who comes last, when all others are gone");
         let start = Arc::new(ReplicatedState::default());
-        let two = ReplicatedState::after(Arc::clone(&start), CommittedEntry::Nothing);
-        let three = ReplicatedState::after(start, CommittedEntry::Command(vec![1]));
+        let two = ReplicatedState::apply(Arc::clone(&start), CommittedEntry::Nothing);
+        let three = ReplicatedState::apply(start, CommittedEntry::Command(vec![1]));
         assert!(!Arc::ptr_eq(&two.state, &three.state));
-        assert_eq!(three.state.fleet().applied(), one.state.fleet().applied());
+        assert_eq!(three.state.cluster().applied(), one.state.cluster().applied());
     }
 
     #[test]
-    fn a_long_row_of_states_is_let_go() {
+    fn long_chain_of_states_drops_without_stack_overflow() {
         let first = Arc::new(ReplicatedState::default());
         let mut last = Arc::clone(&first);
         for _ in 0..100_000 {
-            last = ReplicatedState::after(Arc::clone(&last), CommittedEntry::Nothing).state;
+            last = ReplicatedState::apply(Arc::clone(&last), CommittedEntry::Nothing).state;
         }
-        assert_eq!(last.fleet().applied().0, 100_000);
+        assert_eq!(last.cluster().applied().0, 100_000);
         drop(first);
     }
 }

@@ -19,10 +19,10 @@ use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_release::portion::SignedPortion;
 use baton_rollout::agent::balancer::TrafficUpdate;
-use baton_rollout::agent::report::Report;
-use baton_rollout::agent::visit::VisitWord;
-use baton_rollout::fleet::command::Candidate;
-use baton_rollout::fleet::signed_command::SignedCommand;
+use baton_rollout::agent::report::HealthReport;
+use baton_rollout::agent::visit::VisitMessage;
+use baton_rollout::cluster::command::JoinCandidate;
+use baton_rollout::cluster::signed_command::SignedCommand;
 
 /// Control message. New variants are added at the end, each marked with its level.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub enum Message {
     /// First message of each side: the certificate chain root → token → node.
     Proof(NodeCertificate),
     /// Request to join the mesh, from a node that the roster does not contain.
-    Apply(Candidate),
+    Apply(JoinCandidate),
     /// Answer to `Apply`: accepted, or the reason why not.
     Verdict(Result<(), String>),
     /// See [`baton_mesh::gossip`].
@@ -48,7 +48,7 @@ pub enum Message {
     /// From the leader: requests a report.
     Ask(Round),
     /// To the leader: the status of the sender.
-    Report(Report),
+    Report(HealthReport),
     /// From the leader to a node with a permit or with two instances: whether the balancers of a group send traffic to it.
     Balancers(Option<PermitId>, GroupName, TrafficUpdate),
     /// To a node that still acts as this voter: the voter was replaced, and its id is never used again.
@@ -72,7 +72,7 @@ pub enum Message {
     /// Addresses of a member that the roster does not have yet.
     Addresses(NodeId, #[serde(with = "Variant::<4>")] Vec<NodeAddress>),
     /// From the leader to a server of a group whose new instance fails its visit, or is out of a balancer's reach.
-    Visit(GroupName, #[serde(with = "Variant::<5>")] VisitWord),
+    Visit(GroupName, #[serde(with = "Variant::<5>")] VisitMessage),
     /// From a seed to its neighbors: chunks that can be fetched before their release is announced.
     Portion(#[serde(with = "Variant::<5>")] SignedPortion),
 }

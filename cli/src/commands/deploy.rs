@@ -6,7 +6,7 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_base::id::{ServiceName, Version};
 use baton_deploy::input::Input;
 use baton_deploy::{Request, job, plan};
-use baton_rollout::fleet::command::Direction;
+use baton_rollout::cluster::command::RolloutDirection;
 use baton_service::adopted::changes;
 use baton_source::asset::AssetChoice;
 use baton_source::definition::{present_project_builds, service_of};
@@ -146,7 +146,11 @@ impl Arguments {
             group,
             service: self.service.clone(),
             version: self.version.clone(),
-            direction: if ignore_freeze { Direction::Urgent } else { Direction::Forward },
+            direction: if ignore_freeze {
+                RolloutDirection::Urgent
+            } else {
+                RolloutDirection::Forward
+            },
             is_clean: self.clean_build,
             no_error_guard,
             allow_downtime,

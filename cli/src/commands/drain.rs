@@ -6,7 +6,7 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::MaintenanceState;
 use baton_base::id::NodeName;
-use baton_rollout::fleet::maintenance::WorkState;
+use baton_rollout::cluster::maintenance::WorkState;
 use serde_json::json;
 
 use crate::maintenance::wait::{End, Goal, wait};

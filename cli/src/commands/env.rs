@@ -15,9 +15,9 @@ use baton_base::limits::VARIABLE_BYTES_MAX;
 use baton_files::access;
 use baton_files::saved;
 use baton_mesh::trust::recovery;
-use baton_rollout::fleet::settings::edit::{Reach, check_size};
-use baton_rollout::fleet::settings::keys::Secret;
-use baton_rollout::fleet::settings::revision::check_name;
+use baton_rollout::cluster::settings::edit::{VariableScope, check_size};
+use baton_rollout::cluster::settings::keys::Secret;
+use baton_rollout::cluster::settings::revision::check_name;
 use baton_service::variables::dotenv::Variables;
 use clap::builder::{BoolishValueParser, TypedValueParser as _};
 
@@ -105,7 +105,7 @@ pub struct NewValues {
     group: GroupOption,
     /// Give these variables to builds, too. With `--build=only`, the service does not get them, and `--build=false` takes them from builds.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = parse_reach)]
-    build: Option<Reach>,
+    build: Option<VariableScope>,
     /// Only name the values that differ. A server that cannot read the current ones names all.
     #[arg(long)]
     dry_run: bool,
@@ -113,12 +113,12 @@ pub struct NewValues {
     activation: Activation,
 }
 
-fn parse_reach(text: &str) -> Result<Reach, String> {
+fn parse_reach(text: &str) -> Result<VariableScope, String> {
     if text.trim().eq_ignore_ascii_case("only") {
-        return Ok(Reach::Builds);
+        return Ok(VariableScope::Builds);
     }
     match BoolishValueParser::new().parse_ref(&clap::Command::default(), None, text.as_ref()) {
-        Ok(for_builds) => Ok(if for_builds { Reach::Both } else { Reach::Service }),
+        Ok(for_builds) => Ok(if for_builds { VariableScope::Both } else { VariableScope::Service }),
         Err(_) => Err("write true, false or only".to_owned()),
     }
 }
@@ -163,7 +163,7 @@ impl NewValues {
     fn request(
         &self,
         values: BTreeMap<String, String>,
-        reach: Option<Reach>,
+        reach: Option<VariableScope>,
     ) -> Result<SettingsRequest, Failed> {
         let variables =
             values.into_iter().map(|(name, value)| (name, Some(Secret(value)))).collect_map();
@@ -171,7 +171,7 @@ impl NewValues {
         check_size(&BTreeMap::new(), &variables)
             .map_err(|why| Failed::refused(format!("{why}. Nothing was changed")))?;
         let (build, build_only) =
-            (reach.map(|it| it != Reach::Service), reach == Some(Reach::Builds));
+            (reach.map(|it| it != VariableScope::Service), reach == Some(VariableScope::Builds));
         Ok(SettingsRequest {
             variables,
             build,
@@ -186,7 +186,7 @@ impl NewValues {
         &self,
         shared: &Shared,
         group: &GroupName,
-        mut parts: BTreeMap<Reach, BTreeMap<String, String>>,
+        mut parts: BTreeMap<VariableScope, BTreeMap<String, String>>,
     ) -> Outcome {
         let (last_reach, last) =
             parts.pop_last().ok_or_else(|| Failed::refused("there is no variable to import"))?;
@@ -389,12 +389,12 @@ fn from_archive(
     shared: &Shared,
     file: &Path,
     group: &GroupName,
-) -> Result<BTreeMap<Reach, BTreeMap<String, String>>, Failed> {
+) -> Result<BTreeMap<VariableScope, BTreeMap<String, String>>, Failed> {
     let scratch =
         access::temporary_directory(&shared.data_dir, ".import-").map_err(Failed::error)?;
-    let Archive { fleet, mesh, .. } =
+    let Archive { cluster, mesh, .. } =
         Archive::open(file, scratch.path()).map_err(Failed::refused)?;
-    let found = fleet.vault(group).zip(fleet.groups().get(group));
+    let found = cluster.vault(group).zip(cluster.groups().get(group));
     let (vault, old) =
         found.ok_or_else(|| Failed::refused(format!("the archive has no group {group}")))?;
     let text = match std::io::stdin().is_terminal() {
@@ -405,11 +405,11 @@ fn from_archive(
     if root.public() != mesh.0 {
         return Err(Failed::refused("this is not the recovery key of the mesh that was exported"));
     }
-    let (settings, all) = (&old.settings, old.settings.all());
+    let (settings, all) = (&old.settings, old.settings.newest_with_build_only());
     let (mut values, mut parts) =
         (vault.open(settings.keys(), &all, &[&root]), BTreeMap::<_, BTreeMap<_, _>>::new());
     for name in all.variables.keys() {
-        match values.remove(name).zip(settings.reach_of(name)) {
+        match values.remove(name).zip(settings.variable_scope(name)) {
             Some((value, reach)) => {
                 _ = parts.entry(reach).or_default().insert(name.clone(), value.0)
             }

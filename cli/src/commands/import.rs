@@ -13,7 +13,7 @@ use baton_files::access::{self, Access};
 use baton_host::daemon;
 use baton_host::keys::MeshFile;
 use baton_host::store::Store;
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 
 use crate::laptop::relay::Feed;
 use crate::laptop::transfer;
@@ -59,7 +59,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         ));
     }
     let confirmed = confirm(&archive.offers(), &arguments.confirm)?;
-    let changes = changes(&archive.fleet, &confirmed);
+    let changes = changes(&archive.cluster, &confirmed);
     changes.iter().for_each(|change| tell_line(change));
     if arguments.confirm.is_empty() && !changes.is_empty() && !is_affirmed("Found the mesh?") {
         return Err(Failed::refused("nothing was changed"));
@@ -146,14 +146,14 @@ fn chosen(offers: &[Offer], named: &[String]) -> Result<BTreeSet<ReleaseId>, Str
 }
 
 /// Describes the groups that do not go on as they were.
-fn changes(old: &Fleet, confirmed: &BTreeSet<ReleaseId>) -> Vec<String> {
+fn changes(old: &ClusterState, confirmed: &BTreeSet<ReleaseId>) -> Vec<String> {
     let mut changes = Vec::new();
     for (name, group) in old.groups() {
         if let Some(rollout) = group.active() {
             let version = old.version_of(rollout.release);
             changes.push(format!("{name}: the rollout of {version} is aborted. Servers that run it restart when they join"));
         }
-        if !group.settings.all().variables.is_empty() {
+        if !group.settings.newest_with_build_only().variables.is_empty() {
             changes.push(format!(
                 "{name}: the new mesh cannot read its variables. Before any server joins, set them anew, or run with the old recovery key: \
                  baton env import -g {name} --archive FILE"

@@ -8,7 +8,7 @@ use baton_api::request::ByPerson;
 use baton_base::level::Level;
 use baton_host::keys;
 use baton_provision::admission::token;
-use baton_rollout::fleet::maintenance::WorkState;
+use baton_rollout::cluster::maintenance::WorkState;
 use serde_json::json;
 
 use crate::maintenance::permit::{await_permit, report_surely};

@@ -12,7 +12,7 @@ use baton_api::view::{GroupView, Level, Notice, Overview, ServiceState, local_ti
 use baton_api::wall_clock::since_1970;
 use baton_files::paths::{DATA_DIR, DEFAULT_CONFIG};
 use baton_host::config::Config;
-use baton_rollout::monitor::problems::CONFIRMED_AFTER;
+use baton_rollout::monitor::problems::CONFIRM_DELAY;
 
 use crate::cli::advice::for_reader;
 use crate::laptop::relay;
@@ -53,9 +53,9 @@ pub async fn run(shared: &Shared, check: bool) -> Outcome {
 /// Waits a moment for the end of problems that are all new: daemons miss each other while they take up a change.
 async fn outwait_reloads(shared: &Shared) {
     let is_new = |problem: &Finding| {
-        problem.since.is_none_or(|since| since_1970().as_secs().abs_diff(since) < CONFIRMED_AFTER)
+        problem.since.is_none_or(|since| since_1970().as_secs().abs_diff(since) < CONFIRM_DELAY)
     };
-    for _ in 0..CONFIRMED_AFTER {
+    for _ in 0..CONFIRM_DELAY {
         if shared
             .client()
             .status()

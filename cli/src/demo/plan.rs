@@ -4,7 +4,7 @@ use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use baton_rollout::fleet::policy::{Cap, CapError, CapSyntax};
+use baton_rollout::cluster::policy::{Cap, CapError, ParseCapError};
 
 /// Range below the ports that the kernel gives to clients by default. No client's connection can take one of these
 /// ports before the demo uses it.
@@ -108,7 +108,7 @@ fn is_free(port: u16) -> bool {
 /// # Errors
 /// Fails if the value is invalid, allows nothing, or allows too much.
 pub fn cap(max_unavailable: &str, nodes: usize) -> Result<usize, String> {
-    let cap: Cap = max_unavailable.trim().parse().map_err(|it: CapSyntax| it.to_string())?;
+    let cap: Cap = max_unavailable.trim().parse().map_err(|it: ParseCapError| it.to_string())?;
     match cap.limit(nodes) {
         Ok(limit) => Ok(limit as usize),
         Err(CapError::Half { limit, members, most }) => Err(format!(

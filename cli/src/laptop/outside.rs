@@ -8,10 +8,10 @@ use baton_api::fix::Fix;
 use baton_api::http_client;
 use baton_api::view::{SiteView, Status};
 use baton_base::id::GroupName;
-use baton_rollout::agent::reach::is_private;
-use baton_rollout::agent::visit::Answer;
+use baton_rollout::agent::address_choice::is_private;
+use baton_rollout::agent::visit::VisitResponse;
 use baton_service::visit::Visitor;
-use baton_spec::question::HttpQuestion;
+use baton_spec::http_probe::HttpProbeOptions;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use url::Url;
@@ -124,8 +124,8 @@ pub async fn ask(group: &str, page: &Url) -> Outcome {
                                 )
                             }
                             why => match ask_unverified(&url).await {
-                                Some(Answer::Loop) => broken(LOOP, FOR_LOOP),
-                                Some(Answer::Status(status @ 500..)) => {
+                                Some(VisitResponse::Loop) => broken(LOOP, FOR_LOOP),
+                                Some(VisitResponse::Status(status @ 500..)) => {
                                     broken(&format!("answers {status}"), FOR_ERROR)
                                 }
                                 _ => unknown(why),
@@ -165,10 +165,10 @@ pub async fn ask(group: &str, page: &Url) -> Outcome {
 }
 
 /// Asks for a page whose certificate this machine does not trust. The request has no secret, and a good answer proves nothing.
-async fn ask_unverified(page: &Url) -> Option<Answer> {
+async fn ask_unverified(page: &Url) -> Option<VisitResponse> {
     let authority = format!("{}:{}", page.host_str()?, page.port_or_known_default()?);
     let headers = [("host".to_owned(), page.authority().to_owned())].into();
-    let question = HttpQuestion { headers, has_tls: true, ..HttpQuestion::default() };
+    let question = HttpProbeOptions { headers, has_tls: true, ..HttpProbeOptions::default() };
     let visitor = Visitor { authority, question, site: None, user: None, within: ANSWERED_WITHIN };
     Some(visitor.visit(&[page.path().to_owned()]).await.into_iter().next()?.answer)
 }

@@ -14,9 +14,9 @@ use baton_api::exit::{Exit, Failed};
 use baton_api::request::{MaintenanceRequest, WorkReport};
 use baton_base::id::{MaintenanceId, NodeName};
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
-use baton_rollout::fleet::maintenance::{MaintenanceKind, WorkState};
-use baton_rollout::fleet::policy::CapError;
-use baton_rollout::released_text::UPGRADE;
+use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
+use baton_rollout::cluster::policy::CapError;
+use baton_rollout::legacy_text::UPGRADE;
 
 /// Time in which the leader has a report from after the end of a maintenance. The permit can close before the first one of a new daemon.
 const REPORTED_WITHIN: Duration = HEALTH_REPORT_AGE_MAX.saturating_mul(2);
@@ -65,7 +65,7 @@ pub async fn request(
         MaintenanceRequest { node, work: work.text(), kind: Some(kind), reboots, person: person() };
     let answer = client.maintain(&request).await;
     if answer.as_ref().is_err_and(|failed| {
-        failed.exit == Exit::Refused && failed.message == CapError::Alone.to_string()
+        failed.exit == Exit::Refused && failed.message == CapError::SingleServer.to_string()
     }) && let Some(server) =
         request.node.map(|name| name.to_string()).or(client.status().await?.node)
         && let Some(group) = sole_group(client, &server).await?

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use baton_api::exit::{Exit, Failed};
 use baton_api::view::{MaintenanceState, MaintenanceView};
 use baton_base::id::MaintenanceId;
-use baton_rollout::fleet::maintenance::WorkState;
+use baton_rollout::cluster::maintenance::WorkState;
 
 use super::wait::{End, Goal, wait};
 use super::{SUCCEEDED, Work, check_services, report, request};

@@ -2,9 +2,9 @@
 
 use baton_api::exit::Failed;
 use baton_base::collect::CollectTree as _;
-use baton_rollout::behind::{Behind, HEALTH_PATH, Network};
-use baton_rollout::fleet::document::FRONT_PORT;
-use baton_rollout::fleet::document::values::Spelled as _;
+use baton_rollout::cluster::document::DEFAULT_FRONT_PORT;
+use baton_rollout::cluster::document::values::ConfigValue as _;
+use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH, IpNetwork};
 
 /// Options for a group whose users come through a balancer that baton cannot read.
 #[derive(Debug, Default, clap::Args)]
@@ -20,10 +20,10 @@ pub struct BehindOptions {
 
 /// Value of `--behind`; `None` for the word none.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Typed(Option<Network>);
+struct Typed(Option<IpNetwork>);
 
 fn parse_network(text: &str) -> Result<Typed, String> {
-    Network::read_or_none(text).map(Typed)
+    IpNetwork::parse_or_none(text).map(Typed)
 }
 
 impl BehindOptions {
@@ -33,7 +33,10 @@ impl BehindOptions {
     }
 
     /// Returns the outer balancer after these options.
-    pub fn applied_to(&self, before: Option<&Behind>) -> Result<Option<Behind>, Failed> {
+    pub fn applied_to(
+        &self,
+        before: Option<&ExternalBalancer>,
+    ) -> Result<Option<ExternalBalancer>, Failed> {
         let networks = match before {
             _ if self.behind == [Typed(None)] => return Ok(None),
             _ if !self.behind.is_empty() => self.behind.iter().filter_map(|it| it.0).collect_set(),
@@ -43,15 +46,15 @@ impl BehindOptions {
             }
             None => return Ok(None),
         };
-        Ok(Some(Behind {
+        Ok(Some(ExternalBalancer {
             networks,
-            port: self.front_port.or(before.map(|it| it.port)).unwrap_or(FRONT_PORT),
+            port: self.front_port.or(before.map(|it| it.port)).unwrap_or(DEFAULT_FRONT_PORT),
         }))
     }
 }
 
 /// Returns what a person has to set in the outer balancer.
-pub fn next_step(behind: &Behind) -> String {
+pub fn next_step(behind: &ExternalBalancer) -> String {
     format!(
         "let your balancer send to port {} of each server by HTTP, and check {HEALTH_PATH} there",
         behind.port

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use baton_api::exit::{Exit, Failed};
 use baton_files::saved;
-use baton_rollout::fleet::document::{DOCUMENT_BYTES_MAX, Document};
+use baton_rollout::cluster::document::{DOCUMENT_BYTES_MAX, GroupDocument};
 
 /// Reads a file in TOML, or in JSON as Ansible, Puppet and Chef write it. `-` stands for standard input.
-pub fn read(file: &Path) -> Result<Document, Failed> {
+pub fn read(file: &Path) -> Result<GroupDocument, Failed> {
     let (name, text) = match file == Path::new("-") {
         true => ("the document".to_owned(), saved::read_from(std::io::stdin(), DOCUMENT_BYTES_MAX)),
         false => (file.display().to_string(), saved::read_toml(file, DOCUMENT_BYTES_MAX)),
@@ -17,7 +17,7 @@ pub fn read(file: &Path) -> Result<Document, Failed> {
             json if json.trim_start().starts_with('{') => {
                 serde_json::from_slice(json.as_bytes()).map_err(|error| error.to_string())
             }
-            toml => Document::from_toml(toml),
+            toml => GroupDocument::from_toml(toml),
         }
     });
     let checked = read.and_then(|document| {

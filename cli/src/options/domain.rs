@@ -6,10 +6,10 @@ use baton_api::exit::Failed;
 use baton_balancer::domains::certificate::{Bundle, FILE_BYTES_MAX};
 use baton_base::id::GroupName;
 use baton_files::saved;
+use baton_rollout::cluster::document::GroupDocument;
+use baton_rollout::cluster::document::values::ConfigValue as _;
+use baton_rollout::cluster::settings::definition::GroupDomains;
 use baton_rollout::domain::Domain;
-use baton_rollout::fleet::document::Document;
-use baton_rollout::fleet::document::values::Spelled as _;
-use baton_rollout::fleet::settings::definition::Domains;
 
 use crate::options::shared::Shared;
 use crate::provision::preparation;
@@ -50,7 +50,7 @@ pub struct SiteFiles {
 struct Typed(Option<Domain>);
 
 fn parse_domain(text: &str) -> Result<Typed, String> {
-    Domain::read_or_none(text).map(Typed)
+    Domain::parse_or_none(text).map(Typed)
 }
 
 /// Effect of `--domain` on the present domains.
@@ -67,7 +67,11 @@ impl DomainOptions {
     }
 
     /// Returns the domains that a group is to have; `None` if no option is given.
-    pub fn applied_to(&self, before: &Domains, merge: Merge) -> Result<Option<Domains>, Failed> {
+    pub fn applied_to(
+        &self,
+        before: &GroupDomains,
+        merge: Merge,
+    ) -> Result<Option<GroupDomains>, Failed> {
         if !self.are_given() {
             return Ok(None);
         }
@@ -87,7 +91,7 @@ impl DomainOptions {
         } else {
             self.names_files()
         };
-        let domains = Domains { has_own_certificate: is_own && !names.is_empty(), names };
+        let domains = GroupDomains { has_own_certificate: is_own && !names.is_empty(), names };
         domains.check().map_err(Failed::refused)?;
         Ok(Some(domains))
     }
@@ -119,7 +123,7 @@ impl DomainOptions {
     }
 
     /// Refuses `--certificate` where a group's file says otherwise.
-    pub fn check_beside(&self, document: &Document) -> Result<(), Failed> {
+    pub fn check_beside(&self, document: &GroupDocument) -> Result<(), Failed> {
         match self.files.certificate.is_empty() || self.names_files() == document.own_certificate {
             true => Ok(()),
             false => Err(Failed::refused("--certificate does not fit own_certificate in the file")),
@@ -154,11 +158,11 @@ mod tests {
             domains: typed.iter().map(|it| parse_domain(it).unwrap()).collect(),
             ..DomainOptions::default()
         };
-        let before = Domains {
+        let before = GroupDomains {
             names: before.iter().map(|it| it.parse().unwrap()).collect(),
             has_own_certificate: false,
         };
-        options.applied_to(&before, merge).unwrap().unwrap().in_words()
+        options.applied_to(&before, merge).unwrap().unwrap().describe()
     }
 
     #[test]

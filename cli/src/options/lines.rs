@@ -4,8 +4,10 @@ use std::path::{Path, PathBuf};
 
 use baton_api::exit::Failed;
 use baton_files::saved;
-use baton_rollout::fleet::settings::keys::Secret;
-use baton_rollout::fleet::settings::lines::{LINE_FILES_MAX, LINES_BYTES_MAX, Lines};
+use baton_rollout::cluster::settings::keys::Secret;
+use baton_rollout::cluster::settings::snippets::{
+    ConfigSnippets, SNIPPET_FILES_MAX, SNIPPETS_BYTES_MAX,
+};
 
 /// Option for the own lines.
 #[derive(Debug, Default, clap::Args)]
@@ -22,9 +24,9 @@ impl LinesOption {
     }
 
     /// Reads the files; `None` without the option.
-    pub fn read(&self) -> Result<Option<Lines>, Failed> {
+    pub fn read(&self) -> Result<Option<ConfigSnippets>, Failed> {
         let read = |directory: &Path| {
-            let mut lines = Lines::default();
+            let mut lines = ConfigSnippets::default();
             if directory.as_os_str().eq_ignore_ascii_case("none") {
                 return Ok(lines);
             }
@@ -45,7 +47,7 @@ impl LinesOption {
     }
 }
 
-fn add(lines: &mut Lines, directory: &Path, prefix: &str) -> Result<(), String> {
+fn add(lines: &mut ConfigSnippets, directory: &Path, prefix: &str) -> Result<(), String> {
     let unreadable = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
     for entry in directory.read_dir().map_err(|error| unreadable(directory, error))? {
         let file = entry.map_err(|error| unreadable(directory, error))?.path();
@@ -58,11 +60,11 @@ fn add(lines: &mut Lines, directory: &Path, prefix: &str) -> Result<(), String> 
             lines.check()?;
             if !file.is_file() {
                 return Err(format!(
-                    "{} is no plain file. A group has up to {LINE_FILES_MAX}, without further directories",
+                    "{} is no plain file. A group has up to {SNIPPET_FILES_MAX}, without further directories",
                     file.display()
                 ));
             }
-            let text = saved::read(&file, LINES_BYTES_MAX as u64)
+            let text = saved::read(&file, SNIPPETS_BYTES_MAX as u64)
                 .map_err(|error| unreadable(&file, error))?;
             if text.contains(saved::is_foreign) {
                 return Err(format!("{} is no text in UTF-8", file.display()));

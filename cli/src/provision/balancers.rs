@@ -9,7 +9,7 @@ use baton_api::settings::{BalancerSetup, DefinitionRequest};
 use baton_api::view::{CertificateView, GroupView, NodeView};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
-use baton_rollout::released_text;
+use baton_rollout::legacy_text;
 
 use crate::options::shared::Shared;
 use crate::provision::settings::{LOOK_EVERY, view_of};
@@ -149,7 +149,7 @@ async fn set_up(shared: &Shared, group: &GroupName, server: &NodeName) -> Result
         match shared.client().set_up_balancer(&group, &server).await {
             Ok(BalancerSetup::Done { words }) => return Ok(words),
             Ok(BalancerSetup::Failed { why })
-                if released_text::lacks_order(&why) && began.elapsed() < SILENT_AT_MOST => {}
+                if legacy_text::is_missing_command(&why) && began.elapsed() < SILENT_AT_MOST => {}
             Ok(BalancerSetup::Failed { why }) => return Err(failed(why)),
             Ok(BalancerSetup::Working) => heard = Instant::now(),
             Err(error) if heard.elapsed() >= SILENT_AT_MOST => return Err(failed(error.message)),

@@ -7,7 +7,7 @@ use baton_api::view::MaintenanceState;
 use baton_base::id::GroupName;
 use baton_host::daemon;
 use baton_provision::conversion::{Proposal, Subject, Target};
-use baton_rollout::fleet::maintenance::WorkState;
+use baton_rollout::cluster::maintenance::WorkState;
 use baton_source::definition::spec_in_service;
 
 use crate::maintenance::Work;

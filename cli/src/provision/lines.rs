@@ -10,7 +10,7 @@ use baton_base::id::GroupName;
 use baton_base::level::Level;
 use baton_provision::preparation::lines::shown;
 use baton_provision::preparation::{Blueprint, Role};
-use baton_rollout::fleet::settings::lines::{LinePart, Lines};
+use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
 
 use crate::options::shared::Shared;
 use crate::provision::preparation::{self, Agreement};
@@ -31,28 +31,31 @@ pub struct LineSource<'a> {
 
 impl LineSource<'_> {
     /// Refuses a person's lines before any server is changed, if the mesh would not store them or no server would read them.
-    pub async fn check(self, blueprint: &Blueprint, lines: &Lines) -> Result<(), Failed> {
+    pub async fn check(self, blueprint: &Blueprint, lines: &ConfigSnippets) -> Result<(), Failed> {
         if self.status.level.as_ref().is_none_or(|level| Level(level.mesh) < Level::SIXTH) {
             return Err(Failed::refused(
                 "--lines needs level 6. Once all servers have this version of baton: baton level raise",
             ));
         }
         let read = blueprint.line_parts(Role { serves: true, has_domains: true, builds: false });
-        if let Some(part) = lines.parts().difference(&read).next() {
+        if let Some(part) = lines.targets().difference(&read).next() {
             return Err(Failed::refused(format!(
                 "--lines: no server of {} would read {}",
                 self.group,
                 match part {
-                    LinePart::Domain => "domain/, which is for a group with --domain or --behind",
-                    LinePart::Site => "site/, which is for --kind static or php",
-                    LinePart::Php => "php.conf, which is for --kind php",
+                    SnippetTarget::Domain =>
+                        "domain/, which is for a group with --domain or --behind",
+                    SnippetTarget::Site => "site/, which is for --kind static or php",
+                    SnippetTarget::Php => "php.conf, which is for --kind php",
                 }
             )));
         }
-        for (part, directory) in [(LinePart::Domain, "domain"), (LinePart::Site, "site")] {
-            let files = lines.only(&[part].into()).0;
+        for (part, directory) in [(SnippetTarget::Domain, "domain"), (SnippetTarget::Site, "site")]
+        {
+            let files = lines.for_targets(&[part].into()).0;
             let is_read = |path: &String| {
-                path.ends_with(".conf") || (part == LinePart::Domain && path.ends_with(".location"))
+                path.ends_with(".conf")
+                    || (part == SnippetTarget::Domain && path.ends_with(".location"))
             };
             let is_named = |path: &String| {
                 files.values().any(|text| {
@@ -74,19 +77,19 @@ impl LineSource<'_> {
         self.mesh
             .take(Step::StoreLines {
                 group: self.group.clone(),
-                lines: Lines::default(),
+                lines: ConfigSnippets::default(),
                 dry_run: true,
             })
             .await
     }
 
     /// Returns the lines that the mesh has, if there are any.
-    pub async fn stored(self) -> Result<Option<Lines>, Failed> {
+    pub async fn stored(self) -> Result<Option<ConfigSnippets>, Failed> {
         let Self { shared, mesh, status, group } = self;
         let Some(view) = status.group(group).filter(|view| !view.settings.lines.is_empty()) else {
             return Ok(None);
         };
-        let mut found: Option<Lines> = mesh.take(Step::StoredLines(group.clone())).await?;
+        let mut found: Option<ConfigSnippets> = mesh.take(Step::StoredLines(group.clone())).await?;
         for name in view
             .settings
             .servers
@@ -107,9 +110,9 @@ impl LineSource<'_> {
     /// Returns the lines for new servers that read these `parts`. Those that stand only on other servers are offered, or named in a warning.
     pub async fn for_newcomers(
         self,
-        parts: &BTreeSet<LinePart>,
+        parts: &BTreeSet<SnippetTarget>,
         agreement: &Agreement,
-    ) -> Result<Option<Lines>, Failed> {
+    ) -> Result<Option<ConfigSnippets>, Failed> {
         if parts.is_empty() {
             return Ok(None);
         }
@@ -118,7 +121,7 @@ impl LineSource<'_> {
         for (server, mut setup) in local_setups(self.mesh, self.status).await {
             let mut paths = setup.lines.remove(group).unwrap_or_default();
             paths.retain(|path| {
-                LinePart::of(path).is_some_and(|(part, _)| parts.contains(&part))
+                SnippetTarget::parse_path(path).is_some_and(|(part, _)| parts.contains(&part))
                     && named.insert(path.clone())
             });
             paths.retain(|path| lines.as_ref().is_none_or(|lines| !lines.0.contains_key(path)));
@@ -151,9 +154,9 @@ impl LineSource<'_> {
         self,
         server: &str,
         paths: &[String],
-        mut lines: Lines,
-    ) -> Result<Option<Lines>, Failed> {
-        let mut theirs: Lines = preparation::enter(self.shared, server)
+        mut lines: ConfigSnippets,
+    ) -> Result<Option<ConfigSnippets>, Failed> {
+        let mut theirs: ConfigSnippets = preparation::enter(self.shared, server)
             .await?
             .take(Step::LinesHere(self.group.clone()))
             .await?;
@@ -184,7 +187,7 @@ fn unreadable(group: &GroupName) -> Failed {
     ))
 }
 
-pub async fn store(mesh: &Mesh, group: &GroupName, lines: Lines) -> Result<(), Failed> {
+pub async fn store(mesh: &Mesh, group: &GroupName, lines: ConfigSnippets) -> Result<(), Failed> {
     mesh.take(Step::StoreLines { group: group.clone(), lines, dry_run: false }).await
 }
 

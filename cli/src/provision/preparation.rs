@@ -11,8 +11,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_provision::preparation::model::Model;
 use baton_provision::preparation::{Request, Shown};
-use baton_rollout::fleet::settings::definition::GroupKind;
-use baton_rollout::fleet::settings::lines::Lines;
+use baton_rollout::cluster::settings::definition::GroupKind;
+use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 use clap::builder::TypedValueParser;
 use futures::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
@@ -49,12 +49,12 @@ impl Yes {
     }
 
     /// Returns the state before any question. The command may have lines of its `own`.
-    pub fn agreement(&self, own: Option<&Lines>) -> Agreement {
+    pub fn agreement(&self, own: Option<&ConfigSnippets>) -> Agreement {
         let hashes = self
             .accept_lines
             .iter()
             .map(|hash| hash.trim().to_ascii_lowercase())
-            .chain(own.map(Lines::hash));
+            .chain(own.map(ConfigSnippets::hash));
         Agreement {
             is_given: self.yes,
             has_question: false,

@@ -9,7 +9,7 @@ use baton_api::view::GroupView;
 use baton_base::id::GroupName;
 use baton_deploy::plan::planned;
 use baton_deploy::wait::wait_silently;
-use baton_rollout::fleet::proxies::ProxyRestart;
+use baton_rollout::cluster::trusted_proxies::ProxyRestart;
 use tokio::time::sleep;
 
 use crate::options::shared::Shared;

@@ -6,7 +6,7 @@ use baton_api::request::ByPerson;
 use baton_api::settings::DefinitionRequest;
 use baton_api::view::Roles;
 use baton_base::id::{GroupName, NodeName};
-use baton_rollout::fleet::settings::definition::Builder;
+use baton_rollout::cluster::settings::definition::BuildLocation;
 use serde::{Deserialize, Serialize};
 
 use crate::options::shared::Shared;
@@ -41,7 +41,7 @@ impl Succession {
         let request = DefinitionRequest {
             servers: named(self.serves),
             balancers: named(self.balances),
-            builder: self.builds.then(|| Builder::Server(self.server.clone())),
+            builder: self.builds.then(|| BuildLocation::Server(self.server.clone())),
             person: person(),
             ..Default::default()
         };

@@ -18,7 +18,7 @@ use baton_provision::admission::{credential, token};
 use baton_provision::conversion::{Proposal, Subject, Target};
 use baton_provision::preparation::model::Model;
 use baton_provision::preparation::{Request, Shown, carry_out, front, plan};
-use baton_rollout::fleet::settings::lines::Lines;
+use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -139,7 +139,7 @@ pub enum Step {
     /// Gives those on this server's disk.
     LinesHere(GroupName),
     /// Replaces those of the mesh.
-    StoreLines { group: GroupName, lines: Lines, dry_run: bool },
+    StoreLines { group: GroupName, lines: ConfigSnippets, dry_run: bool },
     /// Gives the conversion of this server, in words.
     ProposeConversion(GroupName, Target),
     /// Makes it, under a permit.
@@ -239,7 +239,10 @@ impl Step {
 }
 
 /// Returns the lines that this server's daemon can read.
-async fn stored_lines(shared: &Shared, group: &GroupName) -> Result<Option<Lines>, Failed> {
+async fn stored_lines(
+    shared: &Shared,
+    group: &GroupName,
+) -> Result<Option<ConfigSnippets>, Failed> {
     // The daemon would leave a file that this command can neither read nor delete.
     if !rustix::process::geteuid().is_root() {
         return Ok(None);

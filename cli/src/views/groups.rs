@@ -6,8 +6,8 @@ use baton_api::settings::Effects;
 use baton_api::settings::SettingsView;
 use baton_api::view::{CertificateView, GroupView, local_time};
 use baton_base::id::GateName;
-use baton_rollout::fleet::absence::AbsentAfter;
-use baton_rollout::fleet::policy::Strategy;
+use baton_rollout::cluster::absence::AbsentAfter;
+use baton_rollout::cluster::policy::RolloutStrategy;
 
 use super::commit_in_words;
 use crate::terminal::output::in_one_line;
@@ -97,11 +97,11 @@ fn policy_lines(group: &GroupView) -> String {
     }
     if policy.stages.len() > 1 {
         let stages: Vec<_> = policy.stages.iter().map(|stage| format!("{stage} %")).collect();
-        let whom = if policy.strategy == Strategy::Canary { "users" } else { "servers" };
+        let whom = if policy.strategy == RolloutStrategy::Canary { "users" } else { "servers" };
         lines +=
             &format!("\n{name}: a new release goes to {} of the {whom}", stages.join(", then "));
     }
-    let is_blue_green = policy.strategy == Strategy::BlueGreen;
+    let is_blue_green = policy.strategy == RolloutStrategy::BlueGreen;
     if is_blue_green {
         lines += &format!(
             "\n{name}: blue-green; blue is kept for {} s after the switch",
@@ -136,7 +136,7 @@ fn policy_lines(group: &GroupView) -> String {
             )
         }
     }
-    if policy.zones == baton_rollout::fleet::zones::Zones::OneByOne {
+    if policy.zones == baton_rollout::cluster::zones::ZonePolicy::OneByOne {
         lines += &format!("\n{name}: a rollout goes zone by zone");
     }
     for window in &policy.freeze {
@@ -170,7 +170,7 @@ fn versions(group: &GroupView) -> String {
 #[cfg(test)]
 mod tests {
     use baton_api::view::PolicyView;
-    use baton_rollout::fleet::policy::Policy;
+    use baton_rollout::cluster::policy::Policy;
 
     use super::*;
     use crate::views::samples::two_servers;

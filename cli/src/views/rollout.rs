@@ -11,9 +11,9 @@ use baton_api::view::{
 };
 use baton_base::id::GroupName;
 use baton_deploy::wait::wait;
-use baton_rollout::agent::report::left_open_in_words;
-use baton_rollout::fleet::switch::SwitchStep;
-use baton_rollout::released_text;
+use baton_rollout::agent::report::describe_left_open;
+use baton_rollout::cluster::blue_green::SwitchStep;
+use baton_rollout::legacy_text;
 use indicatif::ProgressBar;
 use serde_json::json;
 
@@ -152,7 +152,7 @@ impl Report {
         let new = counts
             .filter(|(name, count)| self.left_open.insert((*name).clone(), *count) != Some(*count));
         new.map(|(name, count)| {
-            format!("{name} stops its old process: {}", left_open_in_words(count))
+            format!("{name} stops its old process: {}", describe_left_open(count))
         })
         .collect()
     }
@@ -346,7 +346,7 @@ fn awaited_connections(node: &RolloutNode) -> Option<String> {
     let step = node
         .condition
         .as_ref()
-        .filter(|step| node.permit.is_some() && released_text::step(step).awaits_connections)?;
+        .filter(|step| node.permit.is_some() && legacy_text::parse_step(step).awaits_connections)?;
     Some(format!("{} is {step}", node.name))
 }
 
@@ -479,7 +479,7 @@ pub async fn follow(
 
 #[cfg(test)]
 mod tests {
-    use baton_rollout::fleet::group::Standing;
+    use baton_rollout::cluster::group::MemberState;
     use serde_json::json;
 
     use super::*;
@@ -497,7 +497,7 @@ mod tests {
     fn how_far_a_release_has_spread_is_told_once_for_each_node() {
         let node = |name: &str, staged, fetched| RolloutNode {
             name: name.to_owned(),
-            standing: Standing::Counted,
+            standing: MemberState::Counted,
             version: None,
             condition: None,
             staged,

@@ -8,8 +8,8 @@ use baton_mesh::swarm::{ObjectId, TransferEvent};
 use baton_protocol::node::Input;
 use baton_rollout::agent::releases::StoreEvent;
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::visit::real_site::SiteVisit;
-use baton_rollout::agent::worker_orders::WorkerOrder;
+use baton_rollout::agent::visit::real_site::SiteVisitResult;
+use baton_rollout::agent::worker_limits::WorkerLimits;
 use baton_rollout::slot::Slot;
 
 use crate::engine::event::{Event, Host};
@@ -27,7 +27,7 @@ pub(crate) enum News {
     /// The server has done with the group that it has left.
     Cleared { daemon_run: u64 },
     /// The workers that an order forbids have stopped.
-    WorkersLimited { daemon_run: u64, order: WorkerOrder },
+    WorkersLimited { daemon_run: u64, order: WorkerLimits },
     /// The daemon's timeout is due.
     Wake { daemon_run: u64 },
     /// The daemon gets the time of its wall clock.
@@ -51,7 +51,7 @@ pub(crate) enum News {
     /// The runtime reports an event of the service.
     Seen { daemon_run: u64, slot: Slot, event: ServiceEvent },
     /// The visit of the real site has ended.
-    SiteVisited { daemon_run: u64, visit: Box<SiteVisit> },
+    SiteVisited { daemon_run: u64, visit: Box<SiteVisitResult> },
     /// The runtime reports an event of the site.
     Site { daemon_run: u64, event: ServiceEvent },
 }
@@ -83,7 +83,10 @@ impl World {
             }
             // The service stays as it is, like an adopted unit. Without the group, the daemon starts anew.
             News::Cleared { daemon_run } => self.in_daemon_run(host, daemon_run).then(|| {
-                Input::Cleared(group(), baton_rollout::agent::removed_groups::Remains::AdoptedUnit)
+                Input::Cleared(
+                    group(),
+                    baton_rollout::agent::removed_groups::ServiceRemains::AdoptedUnit,
+                )
             }),
             News::WorkersLimited { daemon_run, order } => self
                 .in_daemon_run(host, daemon_run)
@@ -91,16 +94,16 @@ impl World {
                 .flatten(),
             News::NoTwin { daemon_run } => self
                 .in_daemon_run(host, daemon_run)
-                .then_some(Input::TwinSought { is_found: false }),
+                .then_some(Input::TwinSearchDone { is_found: false }),
             News::Site { daemon_run, event } => self
                 .in_daemon_run(host, daemon_run)
-                .then(|| Input::Service(Slot::First.of(&site()), event)),
+                .then(|| Input::Service(Slot::First.with_name(&site()), event)),
             News::Seen { daemon_run, slot, event } => {
                 if let ServiceEvent::AssetsShared(release, _) = event {
                     self.hosts[host].assets.insert(release);
                 }
                 self.in_daemon_run(host, daemon_run)
-                    .then(|| Input::Service(slot.of(&group()), event))
+                    .then(|| Input::Service(slot.with_name(&group()), event))
             }
         }
     }

@@ -3,10 +3,10 @@
 use baton_base::id::{PermitId, ReleaseId};
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::swarm::ObjectId;
-use baton_protocol::node::{Answer, Failure, Operation};
+use baton_protocol::node::{Operation, OperationError, OperationResponse};
 use baton_rollout::agent::controller::TrafficHook;
 use baton_rollout::agent::shutdown;
-use baton_rollout::fleet::job::RunId;
+use baton_rollout::cluster::job::RunId;
 use baton_rollout::slot::Slot;
 
 use crate::engine::daemon_events::News;
@@ -42,7 +42,7 @@ pub(crate) enum Event {
     /// A step of the drain ends on a host that shuts down.
     ShutdownStep { host: Host, slot: Slot, daemon_run: u64, input: shutdown::Input },
     /// A follower gets the answer to its request. The end of a pause or a build counts as a success.
-    Follower { host: Host, run: u64, answer: Box<Result<Answer, Failure>> },
+    Follower { host: Host, run: u64, answer: Box<Result<OperationResponse, OperationError>> },
     /// A task ends, unless its machine went down.
     TaskEnds { host: Host, permit: PermitId },
     /// The runtime has found out about a task for a daemon that has restarted.

@@ -6,7 +6,7 @@ use baton_base::disk::WriteBatch;
 use baton_base::mutant::{self, Mutant};
 use baton_mesh::membership::ConnectionCommand;
 use baton_mesh::swarm::TransferCommand;
-use baton_protocol::node::{Note, Output};
+use baton_protocol::node::{NodeDiagnostic, Output};
 use baton_release::portion::PortionCommand;
 use baton_rollout::agent::releases::{StoreCommand, StoreEvent};
 
@@ -27,7 +27,7 @@ impl World {
             Output::Connection(ConnectionCommand::HangUp { node, reason }) => {
                 self.hang_up(host, node, &reason)
             }
-            Output::Admit(_) | Output::Query { .. } | Output::QueryAnswer { .. } => {}
+            Output::Admit(_) | Output::Query { .. } | Output::QueryResponse { .. } => {}
             Output::Send { to, frame } => self.send(host, to, frame),
             Output::Transfer(TransferCommand::Upload { to, object, index }) => {
                 self.upload(host, to, object, index)
@@ -69,7 +69,7 @@ impl World {
             Output::VisitSite(_, order) => self.visit_real_site(host, &order),
             Output::Measure(measurement) => self.measure(host, measurement),
             // No key runs on two hosts here.
-            Output::SeekTwin(_) => {
+            Output::SearchTwin(_) => {
                 self.after(Duration::from_secs(1), Event::News(host, News::NoTwin { daemon_run }));
             }
             Output::Restart => {
@@ -77,8 +77,8 @@ impl World {
                 let wait = Duration::from_secs(1);
                 self.after(Duration::ZERO, Event::Fault(Box::new(Fault::Crash { host, wait })));
             }
-            Output::Answer(id, answer) => self.answered(host, id, answer),
-            Output::Note(note) => self.take_note(host, &note),
+            Output::Response(id, answer) => self.answered(host, id, answer),
+            Output::Diagnostic(note) => self.take_note(host, &note),
         }
     }
 
@@ -110,14 +110,14 @@ impl World {
         machine.store.command(&self.catalog, command)
     }
 
-    fn take_note(&mut self, host: Host, note: &Note) {
+    fn take_note(&mut self, host: Host, note: &NodeDiagnostic) {
         let text = format!("notes {note:?}");
-        let news = !matches!(note, Note::Rollout { .. }) || self.said != text;
+        let news = !matches!(note, NodeDiagnostic::Rollout { .. }) || self.said != text;
         if news {
             self.note(&format!("host {host} {text}"));
             self.said = text;
         }
-        if let Note::ControlFailed { reason } = note {
+        if let NodeDiagnostic::VoterFailed { reason } = note {
             self.judge.fail(&format!("the voter of host {host} failed: {reason}"));
         }
     }

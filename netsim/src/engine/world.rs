@@ -185,7 +185,7 @@ impl World {
 
     /// Returns the host whose daemon considers itself the leader.
     pub(crate) fn leader(&self) -> Option<Host> {
-        let leads = |host: &Host| self.hosts[*host].daemon.as_ref().is_some_and(Node::leads);
+        let leads = |host: &Host| self.hosts[*host].daemon.as_ref().is_some_and(Node::is_leader);
         (0..self.hosts.len()).find(leads)
     }
 

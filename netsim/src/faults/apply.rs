@@ -7,10 +7,10 @@ use baton_base::disk::DiskKey;
 use baton_base::id::NodeName;
 use baton_base::level::Level;
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::command::Direction;
-use baton_rollout::fleet::maintenance::MaintenanceKind;
-use baton_rollout::fleet::policy::Cap;
-use baton_rollout::fleet::way_back::RollbackLimits;
+use baton_rollout::cluster::command::RolloutDirection;
+use baton_rollout::cluster::maintenance::MaintenanceKind;
+use baton_rollout::cluster::policy::Cap;
+use baton_rollout::cluster::rollback::RollbackLimits;
 use baton_rollout::slot::Slot;
 
 use crate::engine::event::{Event, Host, Step};
@@ -166,13 +166,15 @@ impl World {
             Fault::ServiceFlaps { host, times } => self.flap(host, times).into(),
             Fault::Lies { host, manner, wait } => self.lies(host, manner, wait).into(),
             Fault::Deploy { release } => {
-                self.order(deployment(release, Direction::Forward, false)).into()
+                self.order(deployment(release, RolloutDirection::Forward, false)).into()
             }
             Fault::GoBack => {
                 let group = self.judge.newest().groups().get(&group());
-                let earlier = group.and_then(|group| group.returnable().next());
+                let earlier = group.and_then(|group| group.rollback_candidates().next());
                 earlier
-                    .is_some_and(|release| self.order(deployment(release, Direction::Back, false)))
+                    .is_some_and(|release| {
+                        self.order(deployment(release, RolloutDirection::Back, false))
+                    })
                     .into()
             }
             Fault::Repeat { allow_downtime } => {
@@ -180,7 +182,7 @@ impl World {
                 let release = group.and_then(|group| Some(group.active()?.release));
                 release
                     .is_some_and(|release| {
-                        self.order(deployment(release, Direction::Forward, allow_downtime))
+                        self.order(deployment(release, RolloutDirection::Forward, allow_downtime))
                     })
                     .into()
             }
@@ -284,9 +286,9 @@ impl World {
 
     /// Overrides the permit of `host`, or a random one if it has none, because holders are few.
     fn override_at(&mut self, host: Host) -> bool {
-        let fleet = self.judge.newest();
-        let own = fleet.permit_of(self.hosts[host].config.node).map(|permit| permit.id);
-        let all: Vec<_> = fleet.permits().keys().copied().collect();
+        let cluster = self.judge.newest();
+        let own = cluster.permit_of(self.hosts[host].config.node).map(|permit| permit.id);
+        let all: Vec<_> = cluster.permits().keys().copied().collect();
         let Some(permit) = own.or_else(|| self.rng.pick(&all).copied()) else { return false };
         let (reason, person) = ("tries".to_owned(), person());
         self.order(Operation::Override { permit, fenced: false, reason, person })

@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use baton_base::id::ReleaseId;
-use baton_rollout::fleet::command::Order;
+use baton_rollout::cluster::command::RolloutOperation;
 use serde::Deserialize;
 
 use crate::engine::event::Host;
@@ -217,7 +217,7 @@ pub(crate) enum Fault {
     /// Operator order: restart all services.
     Restart,
     /// Operator order: steer the active rollout.
-    Steer { order: Order },
+    Steer { order: RolloutOperation },
     /// Operator order: let this many servers go back at once.
     Hurry { count: u32 },
     /// Operator order: return to the release before the present one.
@@ -225,7 +225,7 @@ pub(crate) enum Fault {
     /// Operator order: deploy the release under way again.
     Repeat { allow_downtime: bool },
     /// Order about the rollout under way, with the key of this host.
-    SteerOn { host: Host, order: Order },
+    SteerOn { host: Host, order: RolloutOperation },
     /// Operator order: set the cap.
     Cap { count: u32 },
     /// Operator order: remove a node from the mesh.
@@ -298,11 +298,11 @@ impl Fault {
             Self::Lies { manner, .. } => manner.kind(),
             Self::Deploy { .. } => "order: deploy",
             Self::Restart => "order: restart",
-            Self::Steer { order: Order::Pause } => "order: pause",
-            Self::Steer { order: Order::Resume } => "order: resume",
-            Self::Steer { order: Order::Promote } => "order: promote",
-            Self::Steer { order: Order::Abort } => "order: abort",
-            Self::Steer { order: Order::Rollback } => "order: rollback",
+            Self::Steer { order: RolloutOperation::Pause } => "order: pause",
+            Self::Steer { order: RolloutOperation::Resume } => "order: resume",
+            Self::Steer { order: RolloutOperation::Promote } => "order: promote",
+            Self::Steer { order: RolloutOperation::Abort } => "order: abort",
+            Self::Steer { order: RolloutOperation::Rollback } => "order: rollback",
             Self::Cap { .. } => "order: cap",
             Self::Remove { .. } => "order: remove",
             Self::Quarantine { .. } => "order: quarantine",

@@ -8,9 +8,9 @@ use baton_base::rng::Rng;
 use baton_mesh::swarm::{Bitmap, ObjectId, SwarmMessage};
 use baton_protocol::node::Operation;
 use baton_protocol::wire::Message;
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::policy::PolicyChange;
-use baton_rollout::fleet::signed_command::{Author, SignedCommand};
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::policy::PolicyChange;
+use baton_rollout::cluster::signed_command::{CommandAuthor, SignedCommand};
 use serde::Deserialize;
 
 use crate::engine::daemon_events::News;
@@ -143,7 +143,7 @@ impl World {
         self.after(Duration::from_secs(3), Event::Operate { host: liar, operation, tries: 0 });
         let config = &self.hosts[liar].config;
         self.tally.happened(
-            match (config.groups.is_empty(), self.judge.newest().votes(config.node)) {
+            match (config.groups.is_empty(), self.judge.newest().is_voter(config.node)) {
                 (true, _) => "forgery by a witness",
                 (false, true) => "forgery by a voter",
                 (false, false) => "forgery by a member",
@@ -203,7 +203,7 @@ impl World {
         let victim = self.rng.pick(&peers).copied().unwrap_or(liar);
         let command = self.harmful_order(self.hosts[victim].config.node);
         let config = &self.hosts[author].config;
-        let keys = Author { operator: None, ..config.author() };
+        let keys = CommandAuthor { operator: None, ..config.author() };
         let after = self.judge.newest().applied();
         let signed = SignedCommand::sign(keys, self.rng.next_u64(), after, command);
         if self.rng.chance(1, 4) {
@@ -212,21 +212,21 @@ impl World {
         self.put_on_wire(author, leader, codec::encode(&Message::Propose(signed)));
     }
 
-    fn harmful_order(&mut self, node: NodeId) -> Command {
+    fn harmful_order(&mut self, node: NodeId) -> ClusterCommand {
         let (group, person) = (group(), "mallory".to_owned());
-        let fleet = self.judge.newest();
-        let permit = fleet.permits().values().next();
+        let cluster = self.judge.newest();
+        let permit = cluster.permits().values().next();
         match (self.rng.below(4), permit) {
             (0, Some(permit)) => {
                 let (permit, phase, reason) = (permit.id, permit.phase, "off".to_owned());
-                Command::Override { permit, phase, fenced: true, reason, person }
+                ClusterCommand::Override { permit, phase, fenced: true, reason, person }
             }
-            (1, _) => Command::Remove { node, person },
-            (2, _) => Command::Quarantine { group, node, on: true, person },
+            (1, _) => ClusterCommand::Remove { node, person },
+            (2, _) => ClusterCommand::Quarantine { group, node, on: true, person },
             _ => {
                 let change =
                     PolicyChange { max_unavailable: Some(name("5")), ..PolicyChange::default() };
-                Command::SetGroup { group, change, person }
+                ClusterCommand::SetGroup { group, change, person }
             }
         }
     }

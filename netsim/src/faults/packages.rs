@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use baton_base::level::Level;
 use baton_base::time::UnixTime;
-use baton_protocol::node::RISES_AFTER;
+use baton_protocol::node::LEVEL_RISE_DELAY;
 
 use crate::engine::event::Host;
 use crate::engine::world::World;
@@ -22,7 +22,7 @@ impl World {
         let down = self.within(DOWN_MAX);
         self.crash_for(host, down);
         // In some meshes the week passes in a minute, so that the level rises by itself.
-        let skipped = if self.shape.has_short_week { RISES_AFTER - 60 } else { 0 };
+        let skipped = if self.shape.has_short_week { LEVEL_RISE_DELAY - 60 } else { 0 };
         let upgraded_at = UnixTime(self.wall_clock(host).0.saturating_sub(skipped));
         let machine = &mut self.hosts[host];
         (machine.config.level, machine.config.upgraded_at) = (level, upgraded_at);

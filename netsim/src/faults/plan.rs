@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
-use baton_rollout::fleet::command::Order;
+use baton_rollout::cluster::command::RolloutOperation;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
@@ -168,7 +168,7 @@ impl Plan {
             others: 0,
             wait: seconds(20..70, &mut self.rng),
         });
-        faults.push(Fault::Steer { order: Order::Rollback });
+        faults.push(Fault::Steer { order: RolloutOperation::Rollback });
         for fault in faults {
             let at = self.within(span);
             if self.rng.chance(3, 4) {
@@ -373,8 +373,11 @@ impl Plan {
             world,
             TriggeredAction { trigger: Trigger::Closed, skip, action: Action::NodeAway, until },
         );
-        let back =
-            if self.rng.chance(1, 3) { Action::Order(Order::Rollback) } else { Action::GoBack };
+        let back = if self.rng.chance(1, 3) {
+            Action::Order(RolloutOperation::Rollback)
+        } else {
+            Action::GoBack
+        };
         for action in
             [back, Action::ServiceDies, Action::drawn(&mut self.rng), Action::drawn(&mut self.rng)]
         {
@@ -436,11 +439,11 @@ impl Plan {
     fn order(&mut self) -> Fault {
         let host = self.anybody();
         match self.rng.below(10) {
-            0..=1 => Fault::Steer { order: Order::Pause },
-            2 => Fault::Steer { order: Order::Resume },
-            3 => Fault::Steer { order: Order::Abort },
-            4 => Fault::Steer { order: Order::Rollback },
-            5 => Fault::Steer { order: Order::Promote },
+            0..=1 => Fault::Steer { order: RolloutOperation::Pause },
+            2 => Fault::Steer { order: RolloutOperation::Resume },
+            3 => Fault::Steer { order: RolloutOperation::Abort },
+            4 => Fault::Steer { order: RolloutOperation::Rollback },
+            5 => Fault::Steer { order: RolloutOperation::Promote },
             6 => Fault::Quarantine { host },
             7 => Fault::Override { host },
             8 => Fault::Restart,

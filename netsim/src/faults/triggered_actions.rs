@@ -6,7 +6,7 @@ use baton_base::id::NodeId;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::command::{Direction, Order};
+use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
 use serde::Deserialize;
 
 use crate::engine::event::{Event, Host};
@@ -91,7 +91,7 @@ pub(crate) enum Action {
     /// Isolates the leader with a few others.
     CutLeader,
     /// Operator order: steer the rollout.
-    Order(Order),
+    Order(RolloutOperation),
     Cap(u32),
     Remove,
     Quarantine,
@@ -160,10 +160,10 @@ impl Action {
             8 => Self::CrashLeader,
             9 => Self::StopLeader,
             10 => Self::CutLeader,
-            11 => Self::Order(Order::Pause),
-            12 => Self::Order(Order::Abort),
-            13 => Self::Order(Order::Rollback),
-            14 => Self::Order(Order::Promote),
+            11 => Self::Order(RolloutOperation::Pause),
+            12 => Self::Order(RolloutOperation::Abort),
+            13 => Self::Order(RolloutOperation::Rollback),
+            14 => Self::Order(RolloutOperation::Promote),
             15 => Self::Cap(1 + u32::try_from(rng.below(3)).unwrap_or_default()),
             // A removal tests something only if the node holds a permit. This is rare, so draw more removals.
             16..=19 => Self::Remove,
@@ -276,7 +276,7 @@ impl World {
         let operation = Operation::Deploy {
             group: group(),
             release,
-            direction: Direction::Back,
+            direction: RolloutDirection::Back,
             after: None,
             person: "ann".to_owned(),
             skips_guard: false,

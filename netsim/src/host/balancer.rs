@@ -9,11 +9,13 @@ use baton_base::collect::CollectTree as _;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use baton_protocol::node::Input;
-use baton_rollout::agent::balancer::{AgentLink, BalancerStatus, Server as Seen, Weighting};
-use baton_rollout::agent::requests::{Details, RequestCount};
-use baton_rollout::agent::routes::{Outcome, RouteCount};
-use baton_rollout::agent::steering::{Answer, Lane, weights};
-use baton_rollout::fleet::canary::Weight;
+use baton_rollout::agent::balancer::{
+    AgentCheckState, BackendServer as Seen, BalancerStatus, Weighting,
+};
+use baton_rollout::agent::request_counts::{Details, RequestCount};
+use baton_rollout::agent::routes::{RequestOutcome, RouteCount};
+use baton_rollout::agent::upstream_selection::{AgentCheckResponse, UpstreamState, weights};
+use baton_rollout::cluster::canary::Weight;
 use baton_rollout::slot::Slot;
 
 use crate::engine::event::{Event, Host};
@@ -95,7 +97,7 @@ pub(crate) struct Balancer {
     traits: Traits,
     ticks: u64,
     servers: BTreeMap<(Host, Slot), Server>,
-    lanes: BTreeMap<(Host, Slot), Lane>,
+    lanes: BTreeMap<(Host, Slot), UpstreamState>,
     /// Tick at which a steered balancer has loaded these weights.
     reload: Option<(u64, Weights)>,
 }
@@ -217,17 +219,17 @@ impl Balancer {
             let instance =
                 machine.instance(if machine.shares_socket() { machine.service.slot } else { slot });
             let answer = match instance.answer {
-                _ if !runs(machine) => Answer::Nothing(AgentLink::Unreachable),
-                AgentAnswer::Nothing => Answer::Nothing(AgentLink::Works),
-                AgentAnswer::Up => Answer::Up(instance.weight),
-                AgentAnswer::Drain => Answer::Up(Weight(0)),
-                AgentAnswer::Down | AgentAnswer::Idle => Answer::Down,
+                _ if !runs(machine) => AgentCheckResponse::Unknown(AgentCheckState::Unreachable),
+                AgentAnswer::Nothing => AgentCheckResponse::Unknown(AgentCheckState::Works),
+                AgentAnswer::Up => AgentCheckResponse::Up(instance.weight),
+                AgentAnswer::Drain => AgentCheckResponse::Up(Weight(0)),
+                AgentAnswer::Down | AgentAnswer::Idle => AgentCheckResponse::Down,
             };
             let accepts =
                 instance.listens() || (machine.shares_socket() && machine.spare.listens());
             self.lanes
                 .entry((host, slot))
-                .or_insert_with(|| Lane::new(slot))
+                .or_insert_with(|| UpstreamState::new(slot))
                 .observe(&answer, accepts);
         }
         let wanted = weights(self.lanes.iter().map(|(key, lane)| (*key, lane)));
@@ -270,9 +272,9 @@ impl Balancer {
 
     fn status(&self, now: Instant, hosts: &[SimulatedHost]) -> BalancerStatus {
         let named = |((host, slot), server): (&(Host, Slot), &Server)| {
-            hosts
-                .get(*host)
-                .map(|machine| (slot.of(&machine.config.name), server.seen(now, &self.traits)))
+            hosts.get(*host).map(|machine| {
+                (slot.with_name(&machine.config.name), server.seen(now, &self.traits))
+            })
         };
         BalancerStatus::Seen(self.servers.iter().filter_map(named).collect_map())
     }
@@ -386,10 +388,10 @@ impl World {
             let server = balancer.servers.entry((host, slot)).or_default();
             server.requests += count;
             let outcome = match (count.total(), failed, refused) {
-                (0, ..) => Outcome::Hung,
-                (_, 1, _) => Outcome::Error(500),
-                (.., 1) => Outcome::Error(404),
-                _ => Outcome::Served,
+                (0, ..) => RequestOutcome::Hung,
+                (_, 1, _) => RequestOutcome::Error(500),
+                (.., 1) => RequestOutcome::Error(404),
+                _ => RequestOutcome::Served,
             };
             server.routes.extend((load.routes > 0).then(|| RouteCount {
                 route: format!("POST /r{route}"),

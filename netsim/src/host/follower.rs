@@ -5,13 +5,13 @@ use core::time::Duration;
 
 use baton_base::id::{ReleaseId, Sequence};
 use baton_base::time::Instant;
-use baton_protocol::node::{Answer, Failure, Node, Operation};
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::Direction;
-use baton_rollout::fleet::rollout::{Rollout, RolloutPhase};
+use baton_protocol::node::{Node, Operation, OperationError, OperationResponse};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::RolloutDirection;
+use baton_rollout::cluster::rollout::{Rollout, RolloutPhase};
 use baton_rollout::follow::{
-    Attempt, Facts, Follower, KnownRelease, Outcome, PAUSE, PastRollout, Phase, Report, Step,
-    Supply,
+    Attempt, AttemptOutcome, CHECK_INTERVAL_MIN, FollowFacts, FollowStep, Follower, KnownRelease,
+    PastPhase, ReleaseChoice, RolloutSummary, TargetReport,
 };
 
 use crate::engine::event::{Event, Host};
@@ -44,7 +44,7 @@ struct Deployment {
     /// Start, by the clock of the host.
     began: Instant,
     /// Release that was chosen at the start.
-    supply: Supply,
+    supply: ReleaseChoice,
     stage: Stage,
 }
 
@@ -77,11 +77,19 @@ impl World {
 
     fn wake_follower_after(&mut self, delay: Duration, host: Host) {
         let Some(run) = self.followers.get(&host).map(|it| it.run) else { return };
-        self.after(delay, Event::Follower { host, run, answer: Box::new(Ok(Answer::Done)) });
+        self.after(
+            delay,
+            Event::Follower { host, run, answer: Box::new(Ok(OperationResponse::Done)) },
+        );
     }
 
     /// Continues a follower whose pause, build or request is over.
-    pub(crate) fn wake_follower(&mut self, host: Host, run: u64, answer: Result<Answer, Failure>) {
+    pub(crate) fn wake_follower(
+        &mut self,
+        host: Host,
+        run: u64,
+        answer: Result<OperationResponse, OperationError>,
+    ) {
         let Some(process) = self.followers.get_mut(&host).filter(|it| it.run == run) else {
             return;
         };
@@ -91,39 +99,41 @@ impl World {
             (Stage::Building, Ok(_)) => self.pack_build(host, deployment),
             (Stage::Packing(sequence), Ok(_)) => self.register_build(host, deployment, sequence),
             (Stage::Registering(release), Ok(_)) => {
-                self.order_rollout(host, deployment, release, Direction::Once)
+                self.order_rollout(host, deployment, release, RolloutDirection::Once)
             }
             (Stage::Ordering, Ok(_)) => {
-                self.end_attempt(host, deployment.attempt, Outcome::UnderWay)
+                self.end_attempt(host, deployment.attempt, AttemptOutcome::UnderWay)
             }
         }
     }
 
     /// Returns the state of the log, if the daemon of `host` answers.
-    fn fleet_at(&self, host: Host) -> Option<&Fleet> {
+    fn cluster_at(&self, host: Host) -> Option<&ClusterState> {
         let machine = &self.hosts[host];
-        machine.daemon.as_ref().filter(|_| machine.stopped.is_none()).map(Node::fleet)
+        machine.daemon.as_ref().filter(|_| machine.stopped.is_none()).map(Node::cluster)
     }
 
     fn check_source(&mut self, host: Host) {
-        let Some(past) = self.fleet_at(host).and_then(past_rollouts) else {
+        let Some(past) = self.cluster_at(host).and_then(past_rollouts) else {
             return self.check_again(host);
         };
-        let (mut facts, local) = (Facts::new(past), self.hosts[host].local(self.now));
+        let (mut facts, local) = (FollowFacts::new(past), self.hosts[host].local(self.now));
         while let Some(process) = self.followers.get_mut(&host) {
             match process.follower.next(local, &facts) {
-                Step::AwaitRollout { .. } => return self.wake_follower_after(PAUSE, host),
-                Step::Conclude(report) => self.note_report(host, report),
-                Step::Report(report) => self.note_report(host, Some(report)),
-                Step::ReadSource => match self.source.latest(self.now) {
+                FollowStep::AwaitRollout { .. } => {
+                    return self.wake_follower_after(CHECK_INTERVAL_MIN, host);
+                }
+                FollowStep::Conclude(report) => self.note_report(host, report),
+                FollowStep::Report(report) => self.note_report(host, Some(report)),
+                FollowStep::ReadSource => match self.source.latest(self.now) {
                     Some(target) => facts.latest = Some(target),
                     None => return self.check_again(host),
                 },
-                Step::ReadFirst(_) => {
-                    facts.past_of_first = Some(self.source.past_of_first(self.now))
+                FollowStep::ReadPredecessor(_) => {
+                    facts.past_of_predecessor = Some(self.source.past_of_first(self.now))
                 }
-                Step::Wait { .. } => return self.check_again(host),
-                Step::Deploy(target) => {
+                FollowStep::Wait { .. } => return self.check_again(host),
+                FollowStep::Deploy(target) => {
                     let attempt = process.follower.begin_attempt(target, &facts);
                     return self.begin_deployment(host, attempt, local);
                 }
@@ -132,16 +142,17 @@ impl World {
     }
 
     fn check_again(&mut self, host: Host) {
-        let pause = PAUSE + self.within(CHECK_WITHIN);
+        let pause = CHECK_INTERVAL_MIN + self.within(CHECK_WITHIN);
         self.wake_follower_after(pause, host);
     }
 
     fn begin_deployment(&mut self, host: Host, attempt: Attempt, began: Instant) {
         self.note(&format!("host {host} follower: new {}", attempt.target()));
-        let supply = attempt.supply(&self.fleet_at(host).map(releases).unwrap_or_default());
+        let supply =
+            attempt.choose_release(&self.cluster_at(host).map(releases).unwrap_or_default());
         let least = self.source.push_of(attempt.target().commit()).map(|it| it.builds_for);
         let deployment = Deployment { attempt, began, supply, stage: Stage::Building };
-        if let Supply::Known(release, direction) = deployment.supply {
+        if let ReleaseChoice::Known(release, direction) = deployment.supply {
             return self.order_rollout(host, deployment, release, direction);
         }
         let time = least.unwrap_or_default() + self.within(BUILD_WITHIN);
@@ -157,8 +168,8 @@ impl World {
 
     /// Numbers the release as a daemon does: before it packs, and by the releases that it knows.
     fn pack_build(&mut self, host: Host, deployment: Deployment) {
-        let Some(fleet) = self.fleet_at(host) else { return self.check_again(host) };
-        let highest = fleet.releases().values().map(|it| it.header.sequence).max();
+        let Some(cluster) = self.cluster_at(host) else { return self.check_again(host) };
+        let highest = cluster.releases().values().map(|it| it.header.sequence).max();
         let least =
             self.source.push_of(deployment.attempt.target().commit()).map(|it| it.packs_for);
         let time = least.unwrap_or_default() + self.within(PACKED_WITHIN);
@@ -169,15 +180,15 @@ impl World {
     fn register_build(&mut self, host: Host, deployment: Deployment, sequence: Sequence) {
         let commit = deployment.attempt.target().commit();
         let Some(behavior) = self.source.build(self.now, commit) else {
-            let failure = Failure::Refused("the build has failed".to_owned());
+            let failure = OperationError::Refused("the build has failed".to_owned());
             return self.deployment_failed(host, deployment, failure);
         };
-        if self.fleet_at(host).is_none() {
+        if self.cluster_at(host).is_none() {
             return self.check_again(host);
         }
         // Each build is a release of its own, so only its version tells the log that two builds are of one push.
         let version = match &deployment.supply {
-            Supply::New(Some(version)) => {
+            ReleaseChoice::New(Some(version)) => {
                 self.tally.happened("push built again");
                 version.clone()
             }
@@ -196,7 +207,7 @@ impl World {
         host: Host,
         deployment: Deployment,
         release: ReleaseId,
-        direction: Direction,
+        direction: RolloutDirection,
     ) {
         let (group, person) = (group(), FOLLOWER.to_owned());
         let operation = Operation::Deploy {
@@ -212,7 +223,7 @@ impl World {
     }
 
     fn ask_daemon(&mut self, host: Host, deployment: Deployment, operation: Operation) {
-        if self.fleet_at(host).is_none() {
+        if self.cluster_at(host).is_none() {
             return self.check_again(host);
         }
         let Some(process) = self.followers.get_mut(&host) else { return };
@@ -221,27 +232,30 @@ impl World {
         self.request(host, operation, Asker::Follower { run });
     }
 
-    fn deployment_failed(&mut self, host: Host, deployment: Deployment, failure: Failure) {
+    fn deployment_failed(&mut self, host: Host, deployment: Deployment, failure: OperationError) {
         let Deployment { attempt, began, supply, .. } = deployment;
-        let Some(fleet) = self.fleet_at(host) else { return self.check_again(host) };
-        let last = fleet.groups().get(&group()).and_then(|it| it.last_rollout());
+        let Some(cluster) = self.cluster_at(host) else { return self.check_again(host) };
+        let last = cluster.groups().get(&group()).and_then(|it| it.last_rollout());
         let is_overtaken =
-            attempt.is_overtaken(&supply, last.unwrap_or_default(), &releases(fleet));
+            attempt.is_overtaken(&supply, last.unwrap_or_default(), &releases(cluster));
         let outcome = match failure {
             _ if is_overtaken => {
                 self.tally.happened("follower overtaken");
-                Outcome::UnderWay
+                AttemptOutcome::UnderWay
             }
-            Failure::Refused(reason) => {
+            OperationError::Refused(reason) => {
                 self.tally.happened("push refused");
-                Outcome::Refused { reason, took: self.hosts[host].local(self.now).since(began) }
+                AttemptOutcome::Refused {
+                    reason,
+                    took: self.hosts[host].local(self.now).since(began),
+                }
             }
             _ => return self.check_again(host),
         };
         self.end_attempt(host, attempt, outcome);
     }
 
-    fn end_attempt(&mut self, host: Host, attempt: Attempt, outcome: Outcome) {
+    fn end_attempt(&mut self, host: Host, attempt: Attempt, outcome: AttemptOutcome) {
         let local = self.hosts[host].local(self.now);
         let Some(process) = self.followers.get_mut(&host) else { return };
         let report = process.follower.end_attempt(local, attempt, outcome);
@@ -249,45 +263,45 @@ impl World {
         self.check_again(host);
     }
 
-    fn note_report(&mut self, host: Host, report: Option<Report>) {
-        if let Some(Report { target, verdict, why }) = report {
+    fn note_report(&mut self, host: Host, report: Option<TargetReport>) {
+        if let Some(TargetReport { target, verdict, description: why }) = report {
             self.note(&format!("host {host} follower: {target}: {verdict:?}: {why}"));
         }
     }
 }
 
 /// Returns the last rollouts of the group, the latest first.
-fn past_rollouts(fleet: &Fleet) -> Option<Vec<PastRollout>> {
+fn past_rollouts(cluster: &ClusterState) -> Option<Vec<RolloutSummary>> {
     let past = |rollout: &Rollout| {
         let (phase, reason) = match &rollout.phase {
-            RolloutPhase::Forward => (Phase::UnderWay, None),
+            RolloutPhase::Forward => (PastPhase::UnderWay, None),
             RolloutPhase::Blocked { reason, .. } | RolloutPhase::RollingBack { reason } => {
-                (Phase::UnderWay, Some(reason))
+                (PastPhase::UnderWay, Some(reason))
             }
             RolloutPhase::Paused { reason, back, .. } => {
-                (Phase::Paused { back: back.is_some() }, Some(reason))
+                (PastPhase::Paused { back: back.is_some() }, Some(reason))
             }
-            RolloutPhase::Done => (Phase::Done, None),
-            RolloutPhase::RolledBack { reason } => (Phase::RolledBack, Some(reason)),
-            RolloutPhase::Aborted => (Phase::Aborted, None),
+            RolloutPhase::Done => (PastPhase::Done, None),
+            RolloutPhase::RolledBack { reason } => (PastPhase::RolledBack, Some(reason)),
+            RolloutPhase::Aborted => (PastPhase::Aborted, None),
         };
         let origin =
-            fleet.releases().get(&rollout.release).and_then(|it| it.header.origin.as_ref());
+            cluster.releases().get(&rollout.release).and_then(|it| it.header.origin.as_ref());
         let (version, commit) =
-            (fleet.version_of(rollout.release), origin.map(|it| it.commit.clone()));
-        PastRollout { id: rollout.id, version, commit, phase, reason: reason.cloned() }
+            (cluster.version_of(rollout.release), origin.map(|it| it.commit.clone()));
+        RolloutSummary { id: rollout.id, version, commit, phase, reason: reason.cloned() }
     };
-    Some(fleet.groups().get(&group())?.rollouts.iter().rev().map(past).collect())
+    Some(cluster.groups().get(&group())?.rollouts.iter().rev().map(past).collect())
 }
 
 /// Returns the registered releases.
-fn releases(fleet: &Fleet) -> Vec<KnownRelease> {
-    let all = fleet.releases().iter().map(|(id, release)| KnownRelease {
+fn releases(cluster: &ClusterState) -> Vec<KnownRelease> {
+    let all = cluster.releases().iter().map(|(id, release)| KnownRelease {
         id: *id,
         version: release.header.version.to_string(),
         commit: release.header.origin.as_ref().map(|origin| origin.commit.clone()),
         sequence: release.header.sequence,
-        has_other_values: false,
+        has_different_variables: false,
     });
     all.collect()
 }

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use baton_base::time::Instant;
 use baton_protocol::node::Input;
-use baton_rollout::agent::gates::{GateResult, Measurement};
+use baton_rollout::agent::gates::{GateMeasurement, GateResult};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
@@ -25,13 +25,13 @@ const GONE_MAX: Duration = Duration::from_secs(40);
 pub(crate) struct MeasurementInProgress {
     host: Host,
     daemon_run: u64,
-    measurement: Measurement,
+    measurement: GateMeasurement,
     begun: Instant,
 }
 
 impl World {
     /// Begins a measurement for the daemon of `host`.
-    pub(crate) fn measure(&mut self, host: Host, measurement: Measurement) {
+    pub(crate) fn measure(&mut self, host: Host, measurement: GateMeasurement) {
         let (daemon_run, begun) = (self.hosts[host].daemon_run, self.now);
         let is_slow = self.rng.chance(1, 10);
         let length = self.within(if is_slow { SLOW_MAX } else { MEASURE_MAX });
@@ -56,7 +56,7 @@ impl World {
         self.feed(host, Input::Measured(measurement, result));
     }
 
-    fn result_of(&mut self, measurement: &Measurement) -> GateResult {
+    fn result_of(&mut self, measurement: &GateMeasurement) -> GateResult {
         if self.now < self.metrics_from {
             self.tally.happened("gate without data");
             return GateResult::Inconclusive { reason: "no data".to_owned() };

@@ -47,6 +47,6 @@ impl World {
             Ok(())
         };
         self.note(&format!("host {host} hook {hook:?}: {result:?}"));
-        self.feed(host, Input::Service(slot.of(&group()), ServiceEvent::HookEnded(result)));
+        self.feed(host, Input::Service(slot.with_name(&group()), ServiceEvent::HookEnded(result)));
     }
 }

@@ -5,8 +5,8 @@ use core::time::Duration;
 use baton_base::id::ReleaseId;
 use baton_protocol::node::Input;
 use baton_rollout::agent::jobs::JobAction;
-use baton_rollout::fleet::job::RunId;
-use baton_rollout::fleet::task::TaskOutcome;
+use baton_rollout::cluster::job::RunId;
+use baton_rollout::cluster::task::TaskOutcome;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

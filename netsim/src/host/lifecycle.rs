@@ -6,10 +6,10 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 use baton_mesh::membership::NodeAddress;
-use baton_protocol::node::{Failure, Input, Node};
+use baton_protocol::node::{Input, Node, OperationError};
 use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::agent::warm_up::WarmUp;
-use baton_rollout::fleet::canary::Weight;
+use baton_rollout::cluster::canary::Weight;
 use baton_rollout::slot::Slot;
 
 use crate::engine::daemon_events::News;
@@ -53,14 +53,16 @@ impl World {
         let (config, local) = (machine.config.clone(), machine.local(self.now));
         let disk = machine.disk.contents();
         let daemon = match state {
-            Some(state) => Node::start_with(config, local, wall, disk, state),
+            Some(state) => Node::start_with_state(config, local, wall, disk, state),
             None if machine.founds && disk.is_empty() => {
                 Node::found(config, local, wall, mesh_name())
             }
             None => Node::start(config, local, wall, disk),
         };
         match daemon {
-            Ok(daemon) => (machine.offer, machine.daemon) = (daemon.offer(&group()), Some(daemon)),
+            Ok(daemon) => {
+                (machine.offer, machine.daemon) = (daemon.process_settings(&group()), Some(daemon))
+            }
             Err(error) if self.judge.is_too_old(machine) => {
                 return self.note(&format!("host {host} is too old for its disk: {error}"));
             }
@@ -77,7 +79,7 @@ impl World {
             if revision.0 != 0 {
                 self.feed(
                     host,
-                    Input::Service(slot.of(&group()), ServiceEvent::StartedWith(revision)),
+                    Input::Service(slot.with_name(&group()), ServiceEvent::StartedWith(revision)),
                 );
             }
             let event = self.hosts[host].instance(slot).found();
@@ -114,7 +116,7 @@ impl World {
             match asked.asker {
                 Asker::Operator { tries } => self.again(host, asked.operation, tries),
                 Asker::Follower { run } => {
-                    let answer = Err(Failure::NoQuorum("the daemon has ended".to_owned()));
+                    let answer = Err(OperationError::NoQuorum("the daemon has ended".to_owned()));
                     self.at(self.now, Event::Follower { host, run, answer: Box::new(answer) });
                 }
             }
@@ -215,10 +217,10 @@ impl World {
     /// Gives a node a new token if all voters that it knows are gone, as it could not find its mesh otherwise.
     pub(crate) fn give_new_token(&mut self, host: Host) {
         let Some(daemon) = &self.hosts[host].daemon else { return };
-        let (config, fleet) = (&self.hosts[host].config, daemon.fleet());
-        let known = match config.voters.are_newer_than(fleet.applied()) {
+        let (config, cluster) = (&self.hosts[host].config, daemon.cluster());
+        let known = match config.voters.are_newer_than(cluster.applied()) {
             true => config.voters.nodes.clone(),
-            false => fleet.voters().all().map(|(_, node)| node).collect(),
+            false => cluster.voters().all().map(|(_, node)| node).collect(),
         };
         let members = self.judge.newest().members();
         let exists = |node: &NodeId| {
@@ -226,7 +228,7 @@ impl World {
             host.is_some_and(|it| !self.hosts[*it].lost)
         };
         let voters = self.voters();
-        if known.iter().any(exists) || !voters.known().are_newer_than(fleet.applied()) {
+        if known.iter().any(exists) || !voters.known().are_newer_than(cluster.applied()) {
             return;
         }
         self.note(&format!("host {host} gets a new token"));
@@ -306,7 +308,7 @@ impl World {
         let name = address(self.hosts.len() - 1);
         let is_alive = |host: &Host| {
             let machine = &self.hosts[*host];
-            let admitted = |it: &Node| it.fleet().members().contains_key(&machine.config.node);
+            let admitted = |it: &Node| it.cluster().members().contains_key(&machine.config.node);
             machine.daemon.as_ref().is_some_and(admitted)
                 && self.judge.newest().members().contains_key(&machine.config.node)
         };

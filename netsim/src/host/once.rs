@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use baton_protocol::node::Input;
-use baton_rollout::agent::worker_orders::WorkerOrder;
+use baton_rollout::agent::worker_limits::WorkerLimits;
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};
@@ -17,12 +17,12 @@ const STOPS_WITHIN: Duration = Duration::from_secs(8);
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OnceWorker {
     pub(crate) is_running: bool,
-    order: WorkerOrder,
+    order: WorkerLimits,
 }
 
 impl World {
     /// Takes an order of the daemon. The worker starts at the earliest moment, and stops late.
-    pub(crate) fn limit_workers(&mut self, host: Host, order: WorkerOrder) {
+    pub(crate) fn limit_workers(&mut self, host: Host, order: WorkerLimits) {
         self.note(&format!("host {host} workers {order:?}"));
         let worker = &mut self.hosts[host].once;
         worker.order = order;
@@ -35,7 +35,7 @@ impl World {
     }
 
     /// Completes an order, unless another one has replaced it.
-    pub(crate) fn workers_limited(&mut self, host: Host, order: WorkerOrder) -> Option<Input> {
+    pub(crate) fn workers_limited(&mut self, host: Host, order: WorkerLimits) -> Option<Input> {
         let worker = Some(&mut self.hosts[host].once).filter(|worker| worker.order == order)?;
         worker.is_running &= order.allows_once();
         Some(Input::WorkersLimited(group(), order))

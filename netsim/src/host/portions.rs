@@ -50,7 +50,7 @@ impl World {
         let host =
             if alive.contains(&host) { host } else { alive.first().copied().unwrap_or(host) };
         let Some(made) = self.catalog.get(&release).cloned() else { return };
-        let (header, ended) = (made.signed.clone(), PortionEvent::Ended(name("web")));
+        let (header, ended) = (made.signed.clone(), PortionEvent::ReadFinished(name("web")));
         self.feed(host, Input::Store(StoreEvent::Portion(ended)));
         self.seed(host, made);
         ask(self, host, Operation::Register { header });

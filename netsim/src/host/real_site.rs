@@ -4,8 +4,8 @@ use core::time::Duration;
 
 use baton_base::collect::CollectTree as _;
 use baton_protocol::node::Input;
-use baton_rollout::agent::visit::real_site::{Side, SiteOrder, SiteVisit};
-use baton_rollout::agent::visit::{Answer, Site, Tour};
+use baton_rollout::agent::visit::real_site::{ServingRelease, SiteVisitRequest, SiteVisitResult};
+use baton_rollout::agent::visit::{BalancerSite, VisitResponse, VisitResult};
 
 use crate::engine::daemon_events::News;
 use crate::engine::event::{Event, Host};
@@ -26,7 +26,7 @@ impl World {
             .as_ref()
             .is_some_and(|daemon| daemon.agent().site(&group()).is_none());
         if is_unknown && self.load().is_some_and(|load| load.routes > 0) {
-            self.feed(host, Input::Site(group(), Some(Site::default())));
+            self.feed(host, Input::Site(group(), Some(BalancerSite::default())));
         }
     }
 
@@ -38,7 +38,7 @@ impl World {
     }
 
     /// Asks one instance of each release for the front page.
-    pub(crate) fn visit_real_site(&mut self, visitor: Host, order: &SiteOrder) {
+    pub(crate) fn visit_real_site(&mut self, visitor: Host, order: &SiteVisitRequest) {
         let new = self
             .judge
             .newest()
@@ -52,18 +52,24 @@ impl World {
         let tours = self.balancer.iter().flat_map(Balancer::targets).filter_map(|(host, slot)| {
             let machine = &self.hosts[host];
             let slot = if machine.shares_socket() { machine.service.slot } else { slot };
-            let side =
-                if Some(machine.instance(slot).release()?) == new { Side::New } else { Side::Old };
+            let side = if Some(machine.instance(slot).release()?) == new {
+                ServingRelease::New
+            } else {
+                ServingRelease::Old
+            };
             let is_broken = can_break
                 && (self.now < self.around.burst.1
                     || self.behavior(host, slot) == Some(ReleaseBehavior::Errs));
-            let answer = if is_broken { Answer::Loop } else { self.front_page(host, slot) };
-            order.sides.contains_key(&side).then(|| (side, Tour::of_front_page("/", answer)))
+            let answer = if is_broken { VisitResponse::Loop } else { self.front_page(host, slot) };
+            order
+                .sides
+                .contains_key(&side)
+                .then(|| (side, VisitResult::from_front_page("/", answer)))
         });
-        let visit = Box::new(SiteVisit {
+        let visit = Box::new(SiteVisitResult {
             id: order.id,
             tours: tours.collect_map().into_iter().collect(),
-            ..SiteVisit::default()
+            ..SiteVisitResult::default()
         });
         let (delay, daemon_run) = (self.within(VISIT_WITHIN), self.hosts[visitor].daemon_run);
         self.after(delay, Event::News(visitor, News::SiteVisited { daemon_run, visit }));

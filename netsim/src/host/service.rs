@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use baton_base::id::ReleaseId;
-use baton_protocol::node::settings::OpenRevision;
-use baton_rollout::agent::controller::{Balance, ServiceAction, TrafficHook};
-use baton_rollout::agent::port::{Listener, PortCheck, PortVerdict, Program};
+use baton_protocol::node::settings::DecryptedRevision;
+use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction, TrafficHook};
+use baton_rollout::agent::port_owner::{ForeignProcess, Listener, PortCheck, PortCheckResult};
 use baton_rollout::agent::service::{Connections, ServiceEvent};
 use baton_rollout::agent::warm_up::WarmUp;
-use baton_rollout::fleet::canary::Weight;
+use baton_rollout::cluster::canary::Weight;
 use baton_rollout::slot::Slot;
 
 use crate::engine::event::Step;
@@ -89,7 +89,7 @@ pub(crate) struct Service {
     /// Belief of the daemon about the port.
     port_check: PortCheck,
     /// Settings with which the process was last started.
-    pub(crate) settings: Arc<OpenRevision>,
+    pub(crate) settings: Arc<DecryptedRevision>,
 }
 
 /// Consequence of an action.
@@ -176,7 +176,11 @@ impl Service {
     /// Returns whether the action takes away a service that serves, or may.
     pub(crate) fn is_disruptive(&self, action: &ServiceAction) -> bool {
         let alive = !matches!(self.process, Process::None);
-        alive && matches!(action, ServiceAction::Stop | ServiceAction::Balance(Balance::Drain))
+        alive
+            && matches!(
+                action,
+                ServiceAction::Stop | ServiceAction::Balance(BalancerInstruction::Drain)
+            )
     }
 
     /// Carries out an action of the agent.
@@ -216,16 +220,23 @@ impl Service {
                 }
             },
             ServiceAction::Balance(balance) => {
-                self.drained = matches!(balance, Balance::Drain | Balance::Out | Balance::Idle);
-                self.is_hidden &= *balance != Balance::Up;
+                self.drained = matches!(
+                    balance,
+                    BalancerInstruction::Drain
+                        | BalancerInstruction::Out
+                        | BalancerInstruction::Idle
+                );
+                self.is_hidden &= *balance != BalancerInstruction::Up;
                 // What is still wrong with the service is not the agent's doing.
                 self.taken &= self.drained || self.stopped;
                 self.unseen |= self.drained;
                 self.answer = match balance {
-                    Balance::Up => AgentAnswer::Up,
-                    Balance::Drain => AgentAnswer::Drain,
-                    Balance::Idle => AgentAnswer::Idle,
-                    Balance::Out | Balance::Down { .. } => AgentAnswer::Down,
+                    BalancerInstruction::Up => AgentAnswer::Up,
+                    BalancerInstruction::Drain => AgentAnswer::Drain,
+                    BalancerInstruction::Idle => AgentAnswer::Idle,
+                    BalancerInstruction::Out | BalancerInstruction::Down { .. } => {
+                        AgentAnswer::Down
+                    }
                 };
                 Follow::Nothing
             }
@@ -303,11 +314,11 @@ impl Service {
         let is_taken = self.port == Port::Taken;
         match self.process {
             Process::Running { ready, .. } if ready || is_taken => {
-                let other = is_taken.then_some(Program::Hidden);
+                let other = is_taken.then_some(ForeignProcess::Hidden);
                 let listener = Listener { address: ([0, 0, 0, 0], 80).into(), other };
-                Some(ServiceEvent::Probed(match self.port_check.judge(&[listener], None) {
-                    PortVerdict::Passed | PortVerdict::Warned(_) => Ok(()),
-                    PortVerdict::Failed(why) => Err(why.into()),
+                Some(ServiceEvent::Probed(match self.port_check.evaluate(&[listener], None) {
+                    PortCheckResult::Passed | PortCheckResult::Warned(_) => Ok(()),
+                    PortCheckResult::Failed(why) => Err(why.into()),
                 }))
             }
             Process::Running { .. } => Some(ServiceEvent::Probed(Err("503".to_owned().into()))),

@@ -7,7 +7,7 @@ use baton_base::id::ReleaseId;
 use baton_protocol::node::Input;
 use baton_rollout::agent::controller::ServiceAction;
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::visit::{Answer, Tour};
+use baton_rollout::agent::visit::{VisitResponse, VisitResult};
 use baton_rollout::slot::Slot;
 
 use crate::engine::daemon_events::News;
@@ -43,7 +43,7 @@ impl World {
         if self.hosts[host].shutdown.is_some() {
             return;
         }
-        self.note(&format!("host {} service {action:?}", slot.of(&host)));
+        self.note(&format!("host {} service {action:?}", slot.with_name(&host)));
         self.follow_choice(host);
         if let ServiceAction::Start { release } | ServiceAction::Prepare { release } = action
             && !self.hosts[host].store.is_sealed(*release)
@@ -74,7 +74,7 @@ impl World {
             }
             Follow::Visit(number) => {
                 let (delay, tour) = (self.within(VISIT_WITHIN), self.front_page(host, slot));
-                let event = ServiceEvent::Visited(number, Tour::of_front_page("/", tour));
+                let event = ServiceEvent::Visited(number, VisitResult::from_front_page("/", tour));
                 self.after(delay, Event::News(host, News::Seen { daemon_run, slot, event }));
             }
             Follow::Assets(release) => {
@@ -97,7 +97,8 @@ impl World {
     fn start_with_settings(&mut self, host: Host, slot: Slot, release: ReleaseId) {
         let machine = &mut self.hosts[host];
         self.judge.starts_with(host, machine, &machine.offer);
-        let (settings, daemon_run) = (Arc::clone(machine.offer.of(release)), machine.daemon_run);
+        let (settings, daemon_run) =
+            (Arc::clone(machine.offer.revision_for(release)), machine.daemon_run);
         let id = settings.id;
         if core::mem::replace(&mut machine.instance_mut(slot).settings, settings).id != id {
             self.tally.happened("start with other settings");
@@ -138,16 +139,16 @@ impl World {
     }
 
     /// Returns the answer of an instance to a visit. The front page needs the database, and fails in a burst that spares no request.
-    pub(super) fn front_page(&self, host: Host, slot: Slot) -> Answer {
+    pub(super) fn front_page(&self, host: Host, slot: Slot) -> VisitResponse {
         let (share, until) = self.around.burst;
         let is_down = self.now < self.around.database_from
             || (self.now < until
                 && share == 1_000
                 && self.load().is_none_or(|load| load.breaks == Breaks::Everything));
         match self.behavior(host, slot) {
-            None => Answer::Silence("connection refused".to_owned()),
-            Some(it) if it == ReleaseBehavior::Broken || is_down => Answer::Status(500),
-            Some(_) => Answer::Status(200),
+            None => VisitResponse::Silence("connection refused".to_owned()),
+            Some(it) if it == ReleaseBehavior::Broken || is_down => VisitResponse::Status(500),
+            Some(_) => VisitResponse::Status(200),
         }
     }
 
@@ -161,7 +162,7 @@ impl World {
             return self.at(self.around.database_from, Event::Service { host, process, step });
         }
         if step != Step::Drained {
-            self.note(&format!("host {} process {step:?}", slot.of(&host)));
+            self.note(&format!("host {} process {step:?}", slot.with_name(&host)));
         }
         let seen = self.hosts[host].instance_mut(slot).step(step);
         self.judge.service_changed(self.now, &self.hosts, host);
@@ -196,7 +197,7 @@ impl World {
             && self.hosts[host].daemon.is_some()
             && self.hosts[host].shutdown.is_none()
         {
-            self.feed(host, Input::Service(slot.of(&group()), event));
+            self.feed(host, Input::Service(slot.with_name(&group()), event));
         }
         if step == Step::Ready
             && self.judge.newest().permit_of(self.hosts[host].config.node).is_some()
@@ -219,7 +220,7 @@ impl World {
         }
         self.probe_site(host);
         if let Some(event) = self.hosts[host].probe(self.now, Slot::Second) {
-            self.feed(host, Input::Service(Slot::Second.of(&group()), event));
+            self.feed(host, Input::Service(Slot::Second.with_name(&group()), event));
         }
         for slot in self.hosts[host].slots() {
             if self.hosts[host].instance(slot).is_watched() {
@@ -233,6 +234,6 @@ impl World {
         self.after(PROBE_EVERY, Event::Probe { host, daemon_run });
         self.hosts[host]
             .probe(self.now, Slot::First)
-            .map(|event| Input::Service(Slot::First.of(&group()), event))
+            .map(|event| Input::Service(Slot::First.with_name(&group()), event))
     }
 }

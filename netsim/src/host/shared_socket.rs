@@ -65,7 +65,7 @@ impl SimulatedHost {
             }
             _ => instance.probe()?,
         };
-        if is_shutting_down || !instance.warm_up.believes_probe(now) {
+        if is_shutting_down || !instance.warm_up.trusts_probe(now) {
             return None;
         }
         if result == ServiceEvent::Probed(Ok(())) {

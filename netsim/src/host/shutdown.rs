@@ -10,7 +10,7 @@ use baton_protocol::node;
 use baton_rollout::agent::controller::TrafficHook;
 use baton_rollout::agent::service::ProbeFailure;
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::shutdown::{Input, ShutdownDrain, Step};
+use baton_rollout::agent::shutdown::{Input, ShutdownDrain, ShutdownStep};
 use baton_rollout::slot::Slot;
 
 use crate::engine::event::{self, Event, Host};
@@ -84,7 +84,7 @@ impl World {
         let shutdown = machine.shutdown.as_mut().filter(|_| machine.daemon_run == daemon_run);
         let Some(instance) = shutdown.and_then(|it| it.instances.get_mut(&slot)) else { return };
         if let Some(overdue) = instance.drain.handle(local, input) {
-            self.note(&format!("host {} warns: {overdue}", slot.of(&host)));
+            self.note(&format!("host {} warns: {overdue}", slot.with_name(&host)));
         }
         if input == Input::HookEnded && self.shape.hooks {
             self.hosts[host].instance_mut(slot).last_hook = Some(TrafficHook::BeforeDrain);
@@ -97,17 +97,19 @@ impl World {
         let Some(instance) = shutdown.instances.get(&slot) else { return };
         let (began, is_busy) = (shutdown.began, self.now < instance.busy_until);
         let (takes, input) = match instance.drain.step() {
-            Step::Withdraw => {
+            ShutdownStep::Withdraw => {
                 self.withdraw(host, slot);
                 (Duration::ZERO, Input::Withdrawn)
             }
-            Step::RunHook { within } => {
+            ShutdownStep::RunHook { timeout: within } => {
                 let takes = self.within(if self.shape.hooks { HOOK_MAX } else { Duration::ZERO });
                 if takes < within { (takes, Input::HookEnded) } else { (within, Input::Timeout) }
             }
-            Step::Wait(time) => (time, Input::Timeout),
-            Step::Count { .. } => (Duration::ZERO, Input::Counted(Some(usize::from(is_busy)))),
-            Step::Stop => return self.stop_at_shutdown(host, slot, began, is_busy),
+            ShutdownStep::Wait(time) => (time, Input::Timeout),
+            ShutdownStep::Count { .. } => {
+                (Duration::ZERO, Input::Counted(Some(usize::from(is_busy))))
+            }
+            ShutdownStep::Stop => return self.stop_at_shutdown(host, slot, began, is_busy),
         };
         let machine = &self.hosts[host];
         let (end, daemon_run) =
@@ -117,7 +119,7 @@ impl World {
 
     fn withdraw(&mut self, host: Host, slot: Slot) {
         let unready = ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown));
-        self.feed(host, node::Input::Service(slot.of(&group()), unready));
+        self.feed(host, node::Input::Service(slot.with_name(&group()), unready));
         let machine = &mut self.hosts[host];
         // On a shared socket, both instances are one server of the balancer, and the chosen one holds its answer.
         let speaker = if machine.shares_socket() { machine.service.slot } else { slot };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use baton_base::id::{LogIndex, PermitId, ReleaseId, RequestId};
 use baton_base::time::Instant;
-use baton_protocol::node::settings::Offer;
+use baton_protocol::node::settings::ProcessSettings;
 use baton_protocol::node::{Input, Node, NodeConfig, Operation};
 use baton_rollout::slot::{SideBySide, Slot};
 
@@ -74,7 +74,7 @@ pub(crate) struct SimulatedHost {
     /// Release of the site that the web server reads.
     pub(crate) site: Option<ReleaseId>,
     /// Settings with which the daemon starts the service.
-    pub(crate) offer: Offer,
+    pub(crate) offer: ProcessSettings,
     /// Releases whose static files the service has got.
     pub(crate) assets: BTreeSet<ReleaseId>,
     /// Tasks that were started since the machine's last boot.
@@ -121,7 +121,7 @@ impl SimulatedHost {
             service: Service::new(Slot::First, 0),
             spare: Service::new(Slot::Second, 0),
             site: None,
-            offer: Offer::default(),
+            offer: ProcessSettings::default(),
             assets: BTreeSet::new(),
             tasks: BTreeMap::new(),
             run: None,

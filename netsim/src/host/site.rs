@@ -5,7 +5,7 @@ use core::time::Duration;
 use baton_protocol::node::Input;
 use baton_rollout::agent::controller::ServiceAction;
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::visit::{Answer, Tour, VisitOrder};
+use baton_rollout::agent::visit::{VisitRequest, VisitResponse, VisitResult};
 use baton_rollout::slot::Slot;
 
 use crate::engine::daemon_events::News;
@@ -32,8 +32,8 @@ impl World {
             ServiceAction::Stop => {
                 self.tell_of_site(host, ServiceEvent::Exited { reason: "stopped".to_owned() })
             }
-            ServiceAction::Visit(VisitOrder { number, .. }) => {
-                let tour = Tour::of_front_page("/", Answer::Status(200));
+            ServiceAction::Visit(VisitRequest { number, .. }) => {
+                let tour = VisitResult::from_front_page("/", VisitResponse::Status(200));
                 self.tell_of_site(host, ServiceEvent::Visited(number, tour));
             }
             _ => {}
@@ -55,6 +55,9 @@ impl World {
             true => Ok(()),
             false => Err("status 503".to_owned().into()),
         };
-        self.feed(host, Input::Service(Slot::First.of(&site()), ServiceEvent::Probed(result)));
+        self.feed(
+            host,
+            Input::Service(Slot::First.with_name(&site()), ServiceEvent::Probed(result)),
+        );
     }
 }

@@ -10,7 +10,7 @@ use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::{Bitmap, ObjectId, ReleasePart};
 use baton_release::portion::{Portion, PortionCommand, PortionEvent};
-use baton_rollout::agent::releases::{Contents, StoreCommand, StoreEvent};
+use baton_rollout::agent::releases::{ManifestContents, StoreCommand, StoreEvent};
 use serde::Deserialize;
 
 /// Release as its publisher made it.
@@ -18,7 +18,7 @@ use serde::Deserialize;
 pub(crate) struct Made {
     pub(crate) signed: SignedHeader,
     pub(crate) manifest: Arc<[ChunkRef]>,
-    pub(crate) contents: Contents,
+    pub(crate) contents: ManifestContents,
     pub(crate) behavior: ReleaseBehavior,
 }
 
@@ -109,7 +109,7 @@ impl Store {
         self.portions.clear();
         let made = self.sealed().filter_map(|id| catalog.get(&id));
         let staged = made.map(|made| (made.signed.clone(), made.contents.clone())).collect();
-        StoreEvent::Found { staged }
+        StoreEvent::Loaded { staged }
     }
 
     /// Simulates a crash: releases that are not sealed lose some chunks.

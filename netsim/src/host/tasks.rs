@@ -5,7 +5,7 @@ use core::time::Duration;
 use baton_base::id::PermitId;
 use baton_protocol::node::Input;
 use baton_rollout::agent::task::TaskAction;
-use baton_rollout::fleet::task::{TaskOutcome, TaskRun};
+use baton_rollout::cluster::task::{TaskOutcome, TaskRun};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
-use baton_rollout::fleet::permit::PermitKind;
+use baton_rollout::cluster::permit::PermitKind;
 
 use super::Judge;
 use crate::engine::event::Host;

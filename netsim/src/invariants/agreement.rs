@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use baton_base::codec;
 use baton_base::id::LogIndex;
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 
 use crate::engine::event::Host;
 
@@ -17,31 +17,35 @@ const WHOLE_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct States {
     hashes: BTreeMap<LogIndex, [u8; 32]>,
-    whole: VecDeque<Fleet>,
+    whole: VecDeque<ClusterState>,
 }
 
 /// Returns the hash of the whole state. It covers all entries before, as the state has the audit log's chain.
-fn hash(fleet: &Fleet) -> [u8; 32] {
-    *blake3::hash(&codec::encode(fleet)).as_bytes()
+fn hash(cluster: &ClusterState) -> [u8; 32] {
+    *blake3::hash(&codec::encode(cluster)).as_bytes()
 }
 
 impl States {
     /// Compares the state of `host` with the first one at the same entry. Returns the hash if `host` is the first
     /// there.
-    pub(super) fn check(&mut self, host: Host, fleet: &Fleet) -> Result<Option<[u8; 32]>, String> {
-        let applied = fleet.applied();
+    pub(super) fn check(
+        &mut self,
+        host: Host,
+        cluster: &ClusterState,
+    ) -> Result<Option<[u8; 32]>, String> {
+        let applied = cluster.applied();
         let Some(first) = self.hashes.get(&applied) else {
-            let hash = hash(fleet);
+            let hash = hash(cluster);
             self.hashes.insert(applied, hash);
-            self.whole.push_back(fleet.clone());
+            self.whole.push_back(cluster.clone());
             if self.whole.len() > WHOLE_MAX {
                 self.whole.pop_front();
             }
             return Ok(Some(hash));
         };
         let same = match self.whole.iter().find(|it| it.applied() == applied) {
-            Some(whole) => whole == fleet,
-            None => hash(fleet) == *first,
+            Some(whole) => whole == cluster,
+            None => hash(cluster) == *first,
         };
         same.then_some(None).ok_or_else(|| {
             format!("agreement: host {host} has another state at entry {applied} than the first one there")

@@ -7,22 +7,22 @@
 use baton_base::id::{LogIndex, NodeId, NodeName};
 use baton_base::level::Level;
 use baton_mesh::trust::credential::Signer;
-use baton_protocol::node::{Answer, Failure, Operation};
-use baton_rollout::fleet::balancers::BalancerCommand;
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::event::{Event, Refusal};
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::settings::SettingsCommand;
-use baton_rollout::fleet::signed_command::VerifiedCommand;
-use baton_rollout::fleet::{Applied, Fleet};
+use baton_protocol::node::{Operation, OperationError, OperationResponse};
+use baton_rollout::cluster::balancers::BalancerCommand;
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::event::{ClusterEvent, CommandRejection};
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::settings::SettingsCommand;
+use baton_rollout::cluster::signed_command::VerifiedCommand;
+use baton_rollout::cluster::{AppliedEntry, ClusterState};
 
 /// Committed request, with its result.
 #[derive(Debug)]
 struct Asked {
     index: LogIndex,
     by: NodeId,
-    command: Command,
-    said: Result<Answer, Failure>,
+    command: ClusterCommand,
+    said: Result<OperationResponse, OperationError>,
 }
 
 /// Answer that no entry explains yet.
@@ -30,7 +30,7 @@ struct Asked {
 struct Given {
     by: NodeId,
     operation: Operation,
-    answer: Result<Answer, Failure>,
+    answer: Result<OperationResponse, OperationError>,
     /// End of the log at the request, and at the answer.
     span: (LogIndex, LogIndex),
 }
@@ -48,7 +48,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn committed(&mut self, verified: VerifiedCommand, applied: Applied) {
+    pub(super) fn committed(&mut self, verified: VerifiedCommand, applied: AppliedEntry) {
         let (VerifiedCommand { by, command, .. }, index) = (verified, applied.index);
         self.asked.push(Asked { index, by, command, said: said(applied.outcome) });
     }
@@ -62,12 +62,15 @@ impl Ledger {
     pub(super) fn answered(
         &mut self,
         by: NodeId,
-        replica: &Fleet,
+        replica: &ClusterState,
         since: LogIndex,
         operation: &Operation,
-        answer: &Result<Answer, Failure>,
+        answer: &Result<OperationResponse, OperationError>,
     ) {
-        let open = matches!(answer, Err(Failure::NoQuorum(_) | Failure::Busy) | Ok(Answer::CutOff));
+        let open = matches!(
+            answer,
+            Err(OperationError::NoQuorum(_) | OperationError::Busy) | Ok(OperationResponse::CutOff)
+        );
         let is_refused_here = is_unknown(replica, operation)
             || removes_voter(replica, operation)
             || needs_level(replica, answer);
@@ -81,7 +84,7 @@ impl Ledger {
 
     /// Checks all recorded answers. `newest` is the furthest state of any host, so it has whatever a node knew when it
     /// answered, and no answer stays open.
-    pub(super) fn check(&mut self, newest: &Fleet) -> Result<(), String> {
+    pub(super) fn check(&mut self, newest: &ClusterState) -> Result<(), String> {
         for given in core::mem::take(&mut self.given) {
             if given.span.1 > newest.applied() {
                 return Err(format!("answers: {:?} knows of more than anybody", given.by));
@@ -91,7 +94,7 @@ impl Ledger {
         Ok(())
     }
 
-    fn explain(&mut self, newest: &Fleet, given: &Given) -> Result<(), String> {
+    fn explain(&mut self, newest: &ClusterState, given: &Given) -> Result<(), String> {
         let (since, until) = given.span;
         let explains = |asked: &&Asked| {
             asked.by == given.by
@@ -120,27 +123,29 @@ impl Ledger {
 pub(super) fn lacks_right(
     key: Option<&Signer>,
     operation: &Operation,
-    answer: &Result<Answer, Failure>,
+    answer: &Result<OperationResponse, OperationError>,
 ) -> bool {
-    let (Some(key), Err(Failure::Refused(_))) = (key, answer) else { return false };
+    let (Some(key), Err(OperationError::Refused(_))) = (key, answer) else { return false };
     let rights = &key.credential().rights;
     match operation {
-        Operation::ChangeSettings(_) | Operation::SetLines(_) => rights.services.is_empty(),
+        Operation::ChangeSettings(_) | Operation::SetSnippets(_) => rights.services.is_empty(),
         Operation::Steer { group, .. } => !rights.groups.contains(group),
         _ => false,
     }
 }
 
 /// Whether the answer rightly says that the mesh, as the node knows it, is below the level of the order.
-fn needs_level(replica: &Fleet, answer: &Result<Answer, Failure>) -> bool {
+fn needs_level(replica: &ClusterState, answer: &Result<OperationResponse, OperationError>) -> bool {
     let present = replica.level();
-    let refusal = |needed| Failure::Refused(Refusal::NeedsLevel { needed, present }.to_string());
+    let refusal = |needed| {
+        OperationError::Refused(CommandRejection::NeedsLevel { needed, present }.to_string())
+    };
     let mut higher = Level::HIGHEST.and_lower().filter(|needed| present < *needed);
     replica.mesh().is_some() && higher.any(|needed| *answer == Err(refusal(needed)))
 }
 
-fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {
-    use {Command as C, Operation as O};
+fn is_of(cluster: &ClusterState, command: &ClusterCommand, operation: &Operation) -> bool {
+    use {ClusterCommand as C, Operation as O};
     match (command, operation) {
         (_, O::EditGroup(given)) => command == &**given,
         (C::SetGroup { group, change, .. }, O::SetGroup { group: of, change: to, .. }) => {
@@ -157,9 +162,9 @@ fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {
         (C::Override { permit, fenced, .. }, O::Override { permit: of, fenced: is, .. }) => {
             permit == of && fenced == is
         }
-        (C::Remove { node, .. }, O::Remove { node: name, .. }) => is_called(fleet, node, name),
+        (C::Remove { node, .. }, O::Remove { node: name, .. }) => is_called(cluster, node, name),
         (C::Quarantine { node, on, .. }, O::Quarantine { node: name, on: to, .. }) => {
-            is_called(fleet, node, name) && on == to
+            is_called(cluster, node, name) && on == to
         }
         (
             C::SettleTask { group, task, is_done, .. },
@@ -167,22 +172,22 @@ fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {
         ) => group == of && task == name && is_done == is,
         (C::RequestMaintenance { node, work, .. }, O::Maintain { node: name, work: of, .. }) => {
             work.ends_with(of.as_str())
-                && name.as_ref().is_none_or(|name| is_called(fleet, node, name))
+                && name.as_ref().is_none_or(|name| is_called(cluster, node, name))
         }
         (C::ReportWork { node, state, .. }, O::ReportWork { node: name, state: to, .. }) => {
-            state == to && name.as_ref().is_none_or(|name| is_called(fleet, node, name))
+            state == to && name.as_ref().is_none_or(|name| is_called(cluster, node, name))
         }
         (C::Balancers(BalancerCommand::Off { node, .. }), O::BalancerOff { node: name, .. }) => {
-            is_called(fleet, node, name)
+            is_called(cluster, node, name)
         }
         (C::LimitRollback(order), O::LimitRollback { group, limits, .. }) => {
             order.group == *group && order.limits == *limits
         }
         (C::Settings(SettingsCommand::Change(change)), O::ChangeSettings(of)) => change == of,
-        (C::Settings(SettingsCommand::Lines(order)), O::SetLines(of)) => order == of,
-        (C::Settings(SettingsCommand::Parity(report)), O::ReportParity(of)) => report == of,
+        (C::Settings(SettingsCommand::Lines(order)), O::SetSnippets(of)) => order == of,
+        (C::Settings(SettingsCommand::Parity(report)), O::ReportConsistency(of)) => report == of,
         (C::ExtendRights { node, .. }, O::ExtendRights { node: name, .. }) => {
-            is_called(fleet, node, name)
+            is_called(cluster, node, name)
         }
         (C::RaiseLevel(_), O::RaiseLevel { .. }) | (C::Depart(_), O::Leave { .. }) => true,
         _ => false,
@@ -190,19 +195,19 @@ fn is_of(fleet: &Fleet, command: &Command, operation: &Operation) -> bool {
 }
 
 /// Returns whether an operation removes a voter. A node refuses that by itself if the mesh would lose its majority.
-fn removes_voter(fleet: &Fleet, operation: &Operation) -> bool {
+fn removes_voter(cluster: &ClusterState, operation: &Operation) -> bool {
     let Operation::Remove { node: name, .. } = operation else { return false };
-    fleet.voters().all().any(|(_, node)| is_called(fleet, &node, name))
+    cluster.voters().all().any(|(_, node)| is_called(cluster, &node, name))
 }
 
-fn is_called(fleet: &Fleet, node: &NodeId, name: &NodeName) -> bool {
-    let known = fleet.members().get(node).or_else(|| fleet.removed().get(node));
+fn is_called(cluster: &ClusterState, node: &NodeId, name: &NodeName) -> bool {
+    let known = cluster.members().get(node).or_else(|| cluster.removed().get(node));
     known.is_some_and(|member| member.name == *name)
 }
 
 /// Returns whether `operation` names something unknown to the node that was asked. Such a node refuses without a log
 /// entry.
-fn is_unknown(replica: &Fleet, operation: &Operation) -> bool {
+fn is_unknown(replica: &ClusterState, operation: &Operation) -> bool {
     match operation {
         Operation::Remove { node, .. }
         | Operation::Quarantine { node, .. }
@@ -234,32 +239,38 @@ fn is_unknown(replica: &Fleet, operation: &Operation) -> bool {
 }
 
 /// Returns the answer that an operator must get for the result of an entry.
-fn said(outcome: Result<Vec<Event>, Refusal>) -> Result<Answer, Failure> {
+fn said(
+    outcome: Result<Vec<ClusterEvent>, CommandRejection>,
+) -> Result<OperationResponse, OperationError> {
     match outcome {
         Ok(events) => {
             let mut about = events.into_iter().filter_map(|event| match event {
-                Event::RolloutChanged(rollout) => Some(Answer::Rollout(rollout)),
-                Event::MaintenanceChanged(maintenance, _) => Some(Answer::Maintenance(maintenance)),
+                ClusterEvent::RolloutChanged(rollout) => Some(OperationResponse::Rollout(rollout)),
+                ClusterEvent::MaintenanceChanged(maintenance, _) => {
+                    Some(OperationResponse::Maintenance(maintenance))
+                }
                 _ => None,
             });
-            Ok(about.next().unwrap_or(Answer::Done))
+            Ok(about.next().unwrap_or(OperationResponse::Done))
         }
         Err(
-            refusal @ (Refusal::Conflict { .. }
-            | Refusal::Stale(_)
-            | Refusal::HadRollout(_)
-            | Refusal::InMaintenance { .. }
-            | Refusal::Repeated),
-        ) => Err(Failure::Conflict(refusal.to_string())),
-        Err(refusal @ Refusal::Frozen { .. }) => Err(Failure::Frozen(refusal.to_string())),
-        Err(refusal) => Err(Failure::Refused(refusal.to_string())),
+            refusal @ (CommandRejection::Conflict { .. }
+            | CommandRejection::Stale(_)
+            | CommandRejection::AlreadyDeployed(_)
+            | CommandRejection::InMaintenance { .. }
+            | CommandRejection::Repeated),
+        ) => Err(OperationError::Conflict(refusal.to_string())),
+        Err(refusal @ CommandRejection::Frozen { .. }) => {
+            Err(OperationError::Frozen(refusal.to_string()))
+        }
+        Err(refusal) => Err(OperationError::Refused(refusal.to_string())),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use baton_mesh::consensus::CommittedEntry;
-    use baton_rollout::fleet::command::Order;
+    use baton_rollout::cluster::command::RolloutOperation;
 
     use super::*;
 
@@ -267,11 +278,11 @@ mod tests {
 
     fn pause() -> Operation {
         let (group, person) = (crate::run::mesh::group(), "ann".to_owned());
-        Operation::Steer { group, order: Order::Pause, person }
+        Operation::Steer { group, order: RolloutOperation::Pause, person }
     }
 
-    fn one_entry() -> Fleet {
-        let mut replica = Fleet::default();
+    fn one_entry() -> ClusterState {
+        let mut replica = ClusterState::default();
         replica.apply(LogIndex(1), &CommittedEntry::Nothing);
         replica
     }
@@ -279,7 +290,7 @@ mod tests {
     #[test]
     fn an_answer_that_the_log_does_not_explain_is_a_lie() {
         let (mut ledger, replica) = (Ledger::default(), one_entry());
-        ledger.answered(NODE, &replica, LogIndex(0), &pause(), &Ok(Answer::Done));
+        ledger.answered(NODE, &replica, LogIndex(0), &pause(), &Ok(OperationResponse::Done));
         assert!(ledger.check(&replica).is_err());
     }
 
@@ -287,10 +298,10 @@ mod tests {
     fn a_stretch_that_nobody_has_seen_excuses_only_what_was_answered_over_it() {
         let (mut ledger, replica) = (Ledger::default(), one_entry());
         ledger.skip(LogIndex(0), LogIndex(1));
-        ledger.answered(NODE, &replica, LogIndex(0), &pause(), &Ok(Answer::Done));
+        ledger.answered(NODE, &replica, LogIndex(0), &pause(), &Ok(OperationResponse::Done));
         assert_eq!(ledger.check(&replica), Ok(()));
         assert_eq!((ledger.explained, ledger.excused), (0, 1));
-        ledger.answered(NODE, &replica, LogIndex(1), &pause(), &Ok(Answer::Done));
+        ledger.answered(NODE, &replica, LogIndex(1), &pause(), &Ok(OperationResponse::Done));
         assert!(ledger.check(&replica).is_err());
     }
 }

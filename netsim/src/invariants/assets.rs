@@ -2,22 +2,22 @@
 //! static files.
 
 use baton_base::id::NodeId;
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 
 use super::Judge;
 use super::log::Committed;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
-use baton_rollout::fleet::command::Command;
+use baton_rollout::cluster::command::ClusterCommand;
 
 /// Checks the grants of an entry.
 pub(super) fn check(
     judge: &Judge,
     hosts: &[SimulatedHost],
-    before: &Fleet,
+    before: &ClusterState,
     entry: &Committed<'_>,
 ) -> Result<(), String> {
-    let (Command::Decide(decision), Some(known)) =
+    let (ClusterCommand::Decide(decision), Some(known)) =
         (&entry.verified.command, before.groups().get(&group()))
     else {
         return Ok(());
@@ -25,7 +25,10 @@ pub(super) fn check(
     let is_granted = judge.newest.permits().len() > before.permits().len()
         && decision.judged_at == before.applied();
     let rollout = known.active().filter(|it| {
-        is_granted && !it.is_back() && !it.has_switched() && !known.completed.contains(&it.release)
+        is_granted
+            && !it.is_rolling_back()
+            && !it.has_switched()
+            && !known.completed.contains(&it.release)
     });
     let has_assets =
         |release: &_| before.releases().get(release).is_some_and(|it| it.header.has_assets);

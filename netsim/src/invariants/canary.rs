@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use baton_base::time::Instant;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::canary::Weight;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::policy::Strategy;
-use baton_rollout::fleet::rollout::Rollout;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::canary::Weight;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::policy::RolloutStrategy;
+use baton_rollout::cluster::rollout::Rollout;
 use baton_rollout::slot::Slot;
 
 use super::Judge;
@@ -41,8 +41,11 @@ impl Judge {
 }
 
 /// Returns the rollout of a release that has never been meant for all users.
-fn on_trial(fleet: &Fleet) -> Option<(&Group, &Rollout)> {
-    let group = fleet.groups().get(&group()).filter(|it| it.policy.strategy == Strategy::Canary)?;
+fn on_trial(cluster: &ClusterState) -> Option<(&Group, &Rollout)> {
+    let group = cluster
+        .groups()
+        .get(&group())
+        .filter(|it| it.policy.strategy == RolloutStrategy::Canary)?;
     let rollout = group.active().filter(|it| it.previous.is_some())?;
     let is_first = group.rollouts.iter().filter(|it| it.release == rollout.release).count() == 1;
     (is_first && rollout.stage + 1 < group.policy.stages.len()).then_some((group, rollout))
@@ -50,11 +53,11 @@ fn on_trial(fleet: &Fleet) -> Option<(&Group, &Rollout)> {
 
 /// Checks what the agent of `host` tells the balancer. A restored disk knows nothing of the rollout.
 pub(super) fn check_agent(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     host: Host,
     machine: &SimulatedHost,
 ) -> Result<(), String> {
-    let Some((_, rollout)) = on_trial(fleet).filter(|_| !machine.restored) else { return Ok(()) };
+    let Some((_, rollout)) = on_trial(cluster).filter(|_| !machine.restored) else { return Ok(()) };
     let service = &machine.service;
     let is_canary =
         service.release() == Some(rollout.release) && service.is_ready() && !service.is_hidden;
@@ -66,7 +69,7 @@ pub(super) fn check_agent(
 
 impl Weights {
     /// Checks a change of the stage.
-    pub(super) fn check(&self, before: &Fleet, after: &Fleet) -> Result<(), String> {
+    pub(super) fn check(&self, before: &ClusterState, after: &ClusterState) -> Result<(), String> {
         let Some((old, rollout)) = on_trial(before) else { return Ok(()) };
         let next = after.groups().get(&group()).and_then(Group::active);
         let goes_on = next.is_some_and(|it| it.id == rollout.id && it.stage > rollout.stage);

@@ -5,38 +5,38 @@ use std::collections::BTreeSet;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::group::Standing;
-use baton_rollout::fleet::permit::{Permit, Purpose};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::group::MemberState;
+use baton_rollout::cluster::permit::{Permit, PermitPurpose};
 
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
 use crate::run::mesh::group;
 
 /// Returns |D| of the group.
-pub(crate) fn open(fleet: &Fleet) -> usize {
-    fleet.permits().values().filter(|permit| takes_place(fleet, permit)).count()
+pub(crate) fn open(cluster: &ClusterState) -> usize {
+    cluster.permits().values().filter(|permit| takes_place(cluster, permit)).count()
 }
 
 /// Returns whether the holder of `permit` is in D of the group.
-pub(super) fn takes_place(fleet: &Fleet, permit: &Permit) -> bool {
+pub(super) fn takes_place(cluster: &ClusterState, permit: &Permit) -> bool {
     match &permit.purpose {
-        Purpose::Rollout(step) => step.group == group(),
-        Purpose::Task(run) if run.group != group() => false,
-        Purpose::Maintenance(_) | Purpose::Task(_) => {
-            let group_now = fleet.groups().get(&group());
+        PermitPurpose::Rollout(step) => step.group == group(),
+        PermitPurpose::Task(run) if run.group != group() => false,
+        PermitPurpose::Maintenance(_) | PermitPurpose::Task(_) => {
+            let group_now = cluster.groups().get(&group());
             let member = group_now.and_then(|group| group.members.get(&permit.node));
-            member.is_some_and(|member| member.standing == Standing::Counted)
+            member.is_some_and(|member| member.standing == MemberState::Counted)
                 || permit.also_in.contains(&group())
         }
     }
 }
 
 /// Checks that no permit for maintenance was granted while it would leave the voters no majority.
-pub(super) fn voters_stay(before: &Fleet, after: &Fleet) -> Result<(), String> {
+pub(super) fn voters_stay(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
     let voters = after.voters().voters.values().collect_set();
-    let away = |fleet: &Fleet| {
-        let permits = fleet.permits().values().filter(|permit| permit.maintenance().is_some());
+    let away = |cluster: &ClusterState| {
+        let permits = cluster.permits().values().filter(|permit| permit.maintenance().is_some());
         permits.filter(|permit| voters.contains(&permit.node)).count()
     };
     let (now, most) = (away(after), (voters.len().saturating_sub(1) / 2).max(1));
@@ -53,13 +53,13 @@ pub(super) fn voters_stay(before: &Fleet, after: &Fleet) -> Result<(), String> {
 
 /// Returns k of the group, from the text of the policy and the members that count, without the code of `fleet`, which
 /// may be wrong. The policy counts even where `fleet` refuses to let any node go.
-pub(super) fn limit(fleet: &Fleet) -> u32 {
-    by_policy(fleet).max(super::way_back::limit(fleet))
+pub(super) fn limit(cluster: &ClusterState) -> u32 {
+    by_policy(cluster).max(super::way_back::limit(cluster))
 }
 
-fn by_policy(fleet: &Fleet) -> u32 {
-    let Some(group) = fleet.groups().get(&group()) else { return 0 };
-    let counted = group.members.values().filter(|it| it.standing == Standing::Counted).count();
+fn by_policy(cluster: &ClusterState) -> u32 {
+    let Some(group) = cluster.groups().get(&group()) else { return 0 };
+    let counted = group.members.values().filter(|it| it.standing == MemberState::Counted).count();
     let is_seamless = group.counted().all(|node| group.members[&node].ports.side_by_side.is_some());
     if counted == 1
         && (is_seamless || group.active().is_some_and(|rollout| rollout.limits.allow_downtime))
@@ -82,7 +82,7 @@ fn by_policy(fleet: &Fleet) -> u32 {
 
 /// Checks that D has not grown beyond k. If entries were skipped, permits may have come before the cap fell, so the
 /// higher cap counts.
-pub(super) fn grown(before: &Fleet, after: &Fleet) -> Result<(), String> {
+pub(super) fn grown(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
     let one = after.applied() == before.applied().next();
     let limit = if one { limit(after) } else { limit(after).max(limit(before)) };
     let now = open(after);
@@ -96,8 +96,8 @@ pub(super) fn grown(before: &Fleet, after: &Fleet) -> Result<(), String> {
 }
 
 /// Returns the hosts whose service was really taken down by its agent, whatever the log says.
-pub(super) fn taken(fleet: &Fleet, hosts: &[SimulatedHost]) -> Vec<Host> {
-    let Some(group) = fleet.groups().get(&group()) else { return Vec::new() };
+pub(super) fn taken(cluster: &ClusterState, hosts: &[SimulatedHost]) -> Vec<Host> {
+    let Some(group) = cluster.groups().get(&group()) else { return Vec::new() };
     let taken = (0..).zip(hosts).filter(|(_, machine)| {
         machine.service.taken && !machine.lost && group.counts(machine.config.node)
     });
@@ -106,24 +106,24 @@ pub(super) fn taken(fleet: &Fleet, hosts: &[SimulatedHost]) -> Vec<Host> {
 
 /// Checks that each service that was taken down has an open permit, and that they are not too many.
 pub(super) fn ground_truth(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     hosts: &[SimulatedHost],
     fenced: &BTreeSet<NodeId>,
     returning: &BTreeSet<NodeId>,
 ) -> Result<(), String> {
-    let mut taken = taken(fleet, hosts);
+    let mut taken = taken(cluster, hosts);
     taken.retain(|host| hosts.get(*host).is_none_or(|it| !returning.contains(&it.config.node)));
     for host in &taken {
         let Some(machine) = hosts.get(*host) else { continue };
         let fenced = fenced.contains(&machine.config.node);
-        if super::site::service_permit(fleet, machine.config.node).is_none() && !fenced {
+        if super::site::service_permit(cluster, machine.config.node).is_none() && !fenced {
             return Err(format!(
                 "rule Cap (services): the service of host {host} was taken down by its agent, \
                  and no permit is open for it"
             ));
         }
     }
-    let most = open(fleet).max(limit(fleet) as usize);
+    let most = open(cluster).max(limit(cluster) as usize);
     if taken.len() > most {
         return Err(format!("rule Cap (services): {taken:?} are taken down, {most} may be"));
     }

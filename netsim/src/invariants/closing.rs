@@ -5,10 +5,10 @@
 //!
 //! Only the committed command is checked. A request alone closes nothing, and excuses nothing.
 
-use baton_rollout::fleet::command::{CloseProof, Command};
-use baton_rollout::fleet::departure::Departure;
-use baton_rollout::fleet::permit::Permit;
-use baton_rollout::fleet::signed_command::VerifiedCommand;
+use baton_rollout::cluster::command::{CloseProof, ClusterCommand};
+use baton_rollout::cluster::departure::Departure;
+use baton_rollout::cluster::permit::Permit;
+use baton_rollout::cluster::signed_command::VerifiedCommand;
 
 use super::Judge;
 use super::log::Committed;
@@ -24,7 +24,7 @@ pub(super) fn check(
     let Some(Committed { verified, .. }) = entry else { return Ok(()) };
     let because = |what: &str| Err(format!("rule Closing: permit {} {what}", permit.id));
     match &verified.command {
-        Command::Override { permit: id, fenced, person, .. } if *id == permit.id => {
+        ClusterCommand::Override { permit: id, fenced, person, .. } if *id == permit.id => {
             let touched = permit.has_begun() || judge.moved.contains(id);
             if touched && !fenced {
                 return because("has begun, and is overridden by somebody who does not say fenced");
@@ -34,7 +34,7 @@ pub(super) fn check(
             }
             Ok(())
         }
-        Command::Close { permit: id, incarnation, proof } if *id == permit.id => {
+        ClusterCommand::Close { permit: id, incarnation, proof } if *id == permit.id => {
             let VerifiedCommand { by, .. } = verified;
             if *by != permit.node {
                 return because(&format!("is closed by {by:?}, which does not hold it"));
@@ -44,11 +44,11 @@ pub(super) fn check(
             }
             by_holder(judge, hosts, permit, proof).or_else(|what| because(&what))
         }
-        Command::ReportWork { .. } => {
+        ClusterCommand::ReportWork { .. } => {
             let touched = permit.has_begun() || judge.moved.contains(&permit.id);
             if touched { because("has begun, and a mere report closes it") } else { Ok(()) }
         }
-        Command::Depart(Departure::Leave { .. }) if verified.by == permit.node => {
+        ClusterCommand::Depart(Departure::Leave { .. }) if verified.by == permit.node => {
             let is_drained = permit.maintenance().is_some() && judge.works.contains(&permit.id);
             if is_drained { Ok(()) } else { because("is closed by a server that leaves undrained") }
         }

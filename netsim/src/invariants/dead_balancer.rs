@@ -5,8 +5,8 @@ use core::time::Duration;
 
 use baton_base::id::LogIndex;
 use baton_base::time::Instant;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::permit::{Permit, PermitKind};
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::permit::{Permit, PermitKind};
 
 use super::way_back::goes_back;
 use crate::engine::world::World;
@@ -37,9 +37,10 @@ impl Silence {
             let leader = it
                 .daemon
                 .as_ref()
-                .and_then(|node| Some((node.coordinator()?.evidence(), node.fleet())));
-            leader.is_some_and(|(evidence, fleet)| {
-                goes_back(fleet) && !evidence.passed_over(it.local(now), fleet, &group()).is_empty()
+                .and_then(|node| Some((node.coordinator()?.reports(), node.cluster())));
+            leader.is_some_and(|(evidence, cluster)| {
+                goes_back(cluster)
+                    && !evidence.ignored_watchers(it.local(now), cluster, &group()).is_empty()
             })
         };
         if hosts.iter().any(lacks_reading) {
@@ -59,13 +60,15 @@ pub(crate) fn follow(world: &mut World) {
     let Some(machine) = world.shape.balancer.as_ref().map(|it| &world.hosts[it.host]) else {
         return;
     };
-    let (fleet, silence) = (&world.judge.newest, &mut world.judge.silence);
+    let (cluster, silence) = (&world.judge.newest, &mut world.judge.silence);
     silence.since = machine.daemon.is_none().then(|| silence.since.unwrap_or(now));
     let is_watched =
-        fleet.groups().get(&name).is_some_and(|it| it.watchers.contains(&machine.config.node));
-    if !is_watched || goes_back(fleet) || silence.since.is_none_or(|it| now.since(it) < KNOWN_AFTER)
+        cluster.groups().get(&name).is_some_and(|it| it.watchers.contains(&machine.config.node));
+    if !is_watched
+        || goes_back(cluster)
+        || silence.since.is_none_or(|it| now.since(it) < KNOWN_AFTER)
     {
-        silence.justified = fleet.applied();
+        silence.justified = cluster.applied();
     }
     silence.follow_leaders(now, &world.hosts);
 }
@@ -76,15 +79,15 @@ pub(super) fn is_passed(world: &World, group: &Group) -> bool {
         it.id.granted_at > world.judge.silence.justified
             && it.step().is_some_and(|it| it.kind == PermitKind::Restart)
     };
-    let fleet = world.judge.newest();
+    let cluster = world.judge.newest();
     world
         .judge
         .silence
         .since
         .is_some_and(|it| world.now.since(it) > KNOWN_AFTER + Duration::from_secs(1))
-        && !goes_back(fleet)
-        && group.limit(fleet.level()).is_ok_and(|it| (it as usize) < group.counted().count())
-        && fleet.permits().values().filter(|it| super::site::is_for_service(it)).any(is_new)
+        && !goes_back(cluster)
+        && group.limit(cluster.level()).is_ok_and(|it| (it as usize) < group.counted().count())
+        && cluster.permits().values().filter(|it| super::site::is_for_service(it)).any(is_new)
 }
 
 /// Whether the node beside the balancer runs, and its balancer still counts as off.

@@ -1,7 +1,7 @@
 //! Rules Ports and Leaving: a slot changes its port, and a server that counts leaves its group, only while it serves nobody.
 
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::Command;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::ClusterCommand;
 use baton_rollout::slot::Slot;
 
 use super::Judge;
@@ -30,10 +30,14 @@ pub(super) fn check_left(machine: &SimulatedHost, host: Host) -> Result<(), Stri
 }
 
 /// Checks that no document by itself takes a server out that counts.
-pub(super) fn check_order(before: &Fleet, after: &Fleet, command: &Command) -> Result<(), String> {
+pub(super) fn check_order(
+    before: &ClusterState,
+    after: &ClusterState,
+    command: &ClusterCommand,
+) -> Result<(), String> {
     let [before, after] = [before, after]
-        .map(|fleet| fleet.groups().get(&group()).map_or(0, |group| group.counted().count()));
-    match matches!(command, Command::Settings(_)) && after < before {
+        .map(|cluster| cluster.groups().get(&group()).map_or(0, |group| group.counted().count()));
+    match matches!(command, ClusterCommand::Settings(_)) && after < before {
         true => Err("rule Leaving: a server has left its group without a turn".to_owned()),
         false => Ok(()),
     }

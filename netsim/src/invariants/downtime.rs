@@ -1,13 +1,13 @@
 //! Rule Downtime: a deployment restarts the last server of a group only with a person's consent.
 
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::permit::{Permit, PermitKind};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::permit::{Permit, PermitKind};
 
 use super::way_back::goes_back;
 use crate::run::mesh::group;
 
 /// Checks the permits that one entry has granted.
-pub(super) fn check(before: &Fleet, after: &Fleet) -> Result<(), String> {
+pub(super) fn check(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
     let Some(state) = after.groups().get(&group()).filter(|_| !goes_back(after)) else {
         return Ok(());
     };

@@ -6,7 +6,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use baton_base::time::Instant;
-use baton_rollout::agent::controller::{Balance, ServiceAction};
+use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 use baton_rollout::slot::Slot;
 use baton_spec::service::OnTimeout;
 
@@ -55,11 +55,11 @@ impl Drains {
         let server = (host, if machine.shares_socket() { Slot::First } else { slot });
         let is_sent_to = self.is_sent_to(now, server);
         let now = machine.local(now);
-        if *action == ServiceAction::Balance(Balance::Drain) {
+        if *action == ServiceAction::Balance(BalancerInstruction::Drain) {
             self.begun.insert(server, now);
         }
         let known =
-            machine.daemon.as_ref().and_then(|daemon| daemon.fleet().groups().get(&group()));
+            machine.daemon.as_ref().and_then(|daemon| daemon.cluster().groups().get(&group()));
         let is_watched = known.is_some_and(|group| !group.watchers.is_empty());
         let is_early = self.begun.get(&server).is_some_and(|since| now.since(*since) < BLIND_AFTER);
         if stops && is_watched && is_early && is_sent_to {
@@ -75,7 +75,7 @@ impl Drains {
             ));
         }
         let instance = machine.instance(slot);
-        let library = machine.daemon.as_ref().map(|daemon| daemon.agent().library());
+        let library = machine.daemon.as_ref().map(|daemon| daemon.agent().release_manager());
         let spec = library.zip(instance.release()).and_then(|(library, it)| library.service(it));
         let is_kept = spec.is_some_and(|spec| spec.drain.on_timeout == OnTimeout::Fail)
             && known.is_some_and(|group| group.returns_to().is_none());

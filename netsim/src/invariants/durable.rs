@@ -12,8 +12,8 @@ use baton_base::id::{GroupName, Incarnation, LogIndex, PermitId, ReleaseId, Term
 use baton_mesh::consensus::{DurableVoterState, VoterMessage, VoterPromise};
 use baton_protocol::wire::Message;
 use baton_rollout::agent::journal::{Journal, JournalStep};
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::permit::Permit;
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::permit::Permit;
 
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;
@@ -42,7 +42,7 @@ impl Promises {
                 self.check_incarnation(host, machine, candidate.incarnation)
             }
             Message::Propose(signed) => match signed.statement().map(|it| it.command) {
-                Ok(Command::Live { incarnation }) => {
+                Ok(ClusterCommand::Live { incarnation }) => {
                     self.check_incarnation(host, machine, incarnation)
                 }
                 _ => Ok(()),
@@ -173,7 +173,7 @@ pub(super) fn moves(host: Host, machine: &SimulatedHost, permit: &Permit) -> Res
         codec::decode::<Option<PermitId>>(bytes).ok()?
     };
     let begun = match permit.step() {
-        Some(step) => journal(machine, &step.group).begun(),
+        Some(step) => journal(machine, &step.group).begun_permit(),
         None => maintenance(),
     };
     if begun == Some(permit.id) {

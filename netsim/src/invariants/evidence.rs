@@ -13,8 +13,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeId;
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_base::time::Instant;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::permit::{Permit, PermitKind, PermitPhase};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::permit::{Permit, PermitKind, PermitPhase};
 
 use super::Judge;
 use super::cap::takes_place;
@@ -33,17 +33,17 @@ pub(super) fn check(
     judge: &Judge,
     now: Instant,
     hosts: &[SimulatedHost],
-    before: &Fleet,
+    before: &ClusterState,
     entry: Option<&Committed<'_>>,
 ) -> Result<(), String> {
-    let fleet = &judge.newest;
+    let cluster = &judge.newest;
     let Some(decided) = entry.and_then(|entry| entry.decided.as_ref()) else { return Ok(()) };
     let holders = |counts: &dyn Fn(&Permit) -> bool| {
-        let open = fleet.permits().values().filter(|permit| counts(permit));
-        let open = open.filter(|permit| takes_place(fleet, permit));
+        let open = cluster.permits().values().filter(|permit| counts(permit));
+        let open = open.filter(|permit| takes_place(cluster, permit));
         open.map(|permit| permit.node).collect_set()
     };
-    for permit in fleet.permits().values().filter(|it| super::site::is_for_service(it)) {
+    for permit in cluster.permits().values().filter(|it| super::site::is_for_service(it)) {
         let old = before.permits().get(&permit.id);
         if old.is_none() {
             let out = holders(&|it| it.id.granted_at <= permit.id.granted_at);

@@ -2,7 +2,7 @@
 //! `run::source` checks that the latest push gets its rollout.
 
 use baton_base::time::Instant;
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 
 use crate::host::follower::FOLLOWER;
 use crate::run::mesh::group;
@@ -30,8 +30,8 @@ impl Pushes {
     pub(super) fn check(
         &mut self,
         now: Instant,
-        before: &Fleet,
-        after: &Fleet,
+        before: &ClusterState,
+        after: &ClusterState,
     ) -> Result<(), String> {
         let Some(group) = after.groups().get(&group()) else { return Ok(()) };
         let is_new = |id| id > before.applied();

@@ -3,7 +3,7 @@
 use core::ops::Range;
 
 use baton_base::time::UnixTime;
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 
 use crate::run::mesh::{EPOCH, group};
 
@@ -14,7 +14,11 @@ pub(crate) const WINDOW: &str = "Fri 08:02..Fri 08:04";
 const SECONDS: Range<u64> = EPOCH + 120..EPOCH + 240;
 
 /// Checks the change by one entry, which has the time `at`.
-pub(super) fn check(before: &Fleet, after: &Fleet, at: UnixTime) -> Result<(), String> {
+pub(super) fn check(
+    before: &ClusterState,
+    after: &ClusterState,
+    at: UnixTime,
+) -> Result<(), String> {
     let (Some(old), Some(new)) = (before.groups().get(&group()), after.groups().get(&group()))
     else {
         return Ok(());

@@ -2,8 +2,8 @@
 //! person orders it.
 
 use baton_base::time::Instant;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::gate::GatedStage;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::gate::GatedStage;
 
 use super::Judge;
 use crate::run::mesh::group;
@@ -34,8 +34,8 @@ impl Gates {
     pub(super) fn follow(
         &mut self,
         now: Instant,
-        before: &Fleet,
-        after: &Fleet,
+        before: &ClusterState,
+        after: &ClusterState,
     ) -> Result<(), String> {
         let result = self.check(before, after);
         let stage = after.groups().get(&group()).and_then(|group| after.gated_stage(group));
@@ -45,9 +45,9 @@ impl Gates {
         result
     }
 
-    fn check(&self, before: &Fleet, after: &Fleet) -> Result<(), String> {
-        let active = |fleet: &Fleet| {
-            let group = fleet.groups().get(&group())?;
+    fn check(&self, before: &ClusterState, after: &ClusterState) -> Result<(), String> {
+        let active = |cluster: &ClusterState| {
+            let group = cluster.groups().get(&group())?;
             let rollout = group.active()?;
             let needs_none =
                 rollout.promoted || rollout.approved || group.completed.contains(&rollout.release);

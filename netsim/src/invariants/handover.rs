@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
-use baton_rollout::agent::controller::{Balance, ServiceAction};
+use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 use baton_rollout::slot::Slot;
 
 use super::Judge;
@@ -90,8 +90,10 @@ impl Judge {
         action: &ServiceAction,
     ) -> Result<(), String> {
         let instance = machine.instance(slot);
-        let enters =
-            matches!(action, ServiceAction::Balance(Balance::Up) | ServiceAction::Start { .. });
+        let enters = matches!(
+            action,
+            ServiceAction::Balance(BalancerInstruction::Up) | ServiceAction::Start { .. }
+        );
         if enters
             && instance.is_hidden
             && instance.release().is_some()
@@ -107,7 +109,7 @@ impl Judge {
         }
         let other = machine.instance(slot.other());
         let known =
-            machine.daemon.as_ref().and_then(|daemon| daemon.fleet().groups().get(&group()));
+            machine.daemon.as_ref().and_then(|daemon| daemon.cluster().groups().get(&group()));
         let told = self
             .standing
             .get(&(host, other.slot))
@@ -132,17 +134,18 @@ impl Judge {
         (host, slot): (Host, Slot),
         action: &ServiceAction,
     ) -> bool {
-        let known = machine.daemon.as_ref().map(|daemon| daemon.fleet());
+        let known = machine.daemon.as_ref().map(|daemon| daemon.cluster());
         let spare = &machine.spare;
         matches!(
             action,
-            ServiceAction::Balance(Balance::Drain | Balance::Idle) | ServiceAction::Retire
+            ServiceAction::Balance(BalancerInstruction::Drain | BalancerInstruction::Idle)
+                | ServiceAction::Retire
         ) && slot == spare.slot
             && spare.serves()
             && !spare.is_hidden
             && (spare.answer == AgentAnswer::Up
                 || machine.shares_socket()
                 || self.drains.is_sent_to(self.now, (host, slot)))
-            && known.is_none_or(|fleet| !fleet.is_in_maintenance(machine.config.node))
+            && known.is_none_or(|cluster| !cluster.is_in_maintenance(machine.config.node))
     }
 }

@@ -2,7 +2,7 @@
 //! holder claims success only after the other has put it back.
 
 use baton_rollout::agent::controller::{ServiceAction, TrafficHook};
-use baton_rollout::fleet::command::CloseProof;
+use baton_rollout::cluster::command::CloseProof;
 
 use crate::engine::event::Host;
 use crate::host::simulated_host::SimulatedHost;

@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_base::time::UnixTime;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::job::{Job, RunId, RunResult};
-use baton_rollout::fleet::task::TaskOutcome;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::job::{RunId, RunResult, ScheduledJob};
+use baton_rollout::cluster::task::TaskOutcome;
 use baton_rollout::monitor::event::EventKind;
 use baton_rollout::monitor::observer::Observer;
 
@@ -31,8 +31,8 @@ pub(super) struct Runs {
     left_out: BTreeSet<u64>,
 }
 
-fn job(fleet: &Fleet) -> Option<&Job> {
-    fleet.groups().get(&group())?.timetable.jobs.values().next()
+fn job(cluster: &ClusterState) -> Option<&ScheduledJob> {
+    cluster.groups().get(&group())?.timetable.jobs.values().next()
 }
 
 /// Returns the full minutes from `first` to `last`.
@@ -94,7 +94,11 @@ impl Runs {
     ///
     /// # Errors
     /// A run is over without success and without an event, or the log has a success that did not happen.
-    pub(super) fn follow(&mut self, before: &Fleet, after: &Fleet) -> Result<(), String> {
+    pub(super) fn follow(
+        &mut self,
+        before: &ClusterState,
+        after: &ClusterState,
+    ) -> Result<(), String> {
         let Some((earlier, job)) = job(before).zip(job(after)).filter(|(a, b)| a != b) else {
             return Ok(());
         };

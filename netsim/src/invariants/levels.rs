@@ -7,7 +7,7 @@ use baton_base::level::Level;
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
 use baton_base::time::Instant;
 use baton_protocol::wire::Message;
-use baton_rollout::fleet::signed_command::VerifiedCommand;
+use baton_rollout::cluster::signed_command::VerifiedCommand;
 
 use super::Judge;
 use crate::engine::event::Host;

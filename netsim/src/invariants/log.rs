@@ -7,11 +7,11 @@ use baton_base::id::{LogIndex, NodeId};
 use baton_base::time::Instant;
 use baton_mesh::consensus::{CommittedEntry, LogEntry};
 use baton_protocol::node::Node;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::job::RunId;
-use baton_rollout::fleet::permit::{Permit, PermitPhase};
-use baton_rollout::fleet::signed_command::VerifiedCommand;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::job::RunId;
+use baton_rollout::cluster::permit::{Permit, PermitPhase};
+use baton_rollout::cluster::signed_command::VerifiedCommand;
 
 use super::{
     Judge, assets, cap, closing, evidence, first, freeze, maintenance, operators, site, way_back,
@@ -45,7 +45,7 @@ impl Judge {
         }
         self.silence.follow_leaders(now, &hosts[host..=host]);
         if let Some(daemon) = daemon
-            && daemon.fleet().applied() > self.newest.applied()
+            && daemon.cluster().applied() > self.newest.applied()
         {
             self.advance(now, hosts, daemon);
         }
@@ -53,10 +53,10 @@ impl Judge {
 
     /// Follows only the permits of the leader, in a mesh that is too large for all checks.
     fn follow_permits(&mut self, now: Instant, daemon: Option<&Node>) {
-        let Some(daemon) = daemon.filter(|daemon| daemon.leads()) else { return };
-        if daemon.fleet().applied() > self.sampled_at {
-            self.sampled_at = daemon.fleet().applied();
-            self.restarts.follow(now, daemon.fleet());
+        let Some(daemon) = daemon.filter(|daemon| daemon.is_leader()) else { return };
+        if daemon.cluster().applied() > self.sampled_at {
+            self.sampled_at = daemon.cluster().applied();
+            self.restarts.follow(now, daemon.cluster());
         }
     }
 
@@ -78,10 +78,12 @@ impl Judge {
         let Ok(verified) = VerifiedCommand::read(bytes) else { return };
         self.level_decided(now, hosts, &verified);
         let Some(machine) = hosts.get(host) else { return };
-        let leads = machine.daemon.as_ref().is_some_and(Node::leads);
+        let leads = machine.daemon.as_ref().is_some_and(Node::is_leader);
         let weighs = matches!(
             verified.command,
-            Command::Decide(_) | Command::GrantMaintenance(_) | Command::Begin { .. }
+            ClusterCommand::Decide(_)
+                | ClusterCommand::GrantMaintenance(_)
+                | ClusterCommand::Begin { .. }
         );
         let unproven = if weighs {
             evidence::unproven(self, now, hosts, leads.then_some(host))
@@ -92,7 +94,8 @@ impl Judge {
         self.decided.entry(index).or_default().push((bytes.to_vec(), decided));
         // A leader proposes its own commands without a frame. They are seen here, on the first disk that has them.
         let own = |machine: &SimulatedHost| {
-            machine.config.node == verified.by && machine.daemon.as_ref().is_some_and(Node::leads)
+            machine.config.node == verified.by
+                && machine.daemon.as_ref().is_some_and(Node::is_leader)
         };
         let Some((asker, machine)) = (0..).zip(hosts).find(|(_, machine)| own(machine)) else {
             return;
@@ -102,7 +105,7 @@ impl Judge {
         let standing = self.standing.get(&(asker, machine.service.slot));
         let late = standing.is_some_and(|it| it.has_just_gone(machine.local(now)));
         match &verified.command {
-            Command::Close { permit, incarnation, proof }
+            ClusterCommand::Close { permit, incarnation, proof }
                 if late || self.proofs.was_said(verified.by, *permit, *incarnation, proof) =>
             {
                 self.proofs.said(verified.by, *permit, *incarnation, proof);
@@ -122,21 +125,21 @@ impl Judge {
         let next = self.newest.applied().next();
         let mut entries = daemon.replica().entries_after(self.newest.applied()).peekable();
         if entries.peek().is_none_or(|(first, _)| *first != next) {
-            return self.skip(now, hosts, daemon.fleet());
+            return self.skip(now, hosts, daemon.cluster());
         }
         for (index, entry) in entries {
             self.step(now, hosts, *index, entry);
         }
-        if self.newest != *daemon.fleet() {
+        if self.newest != *daemon.cluster() {
             let applied = self.newest.applied();
             self.fail(&format!("answers: entry {applied} applied in order is another state"));
         }
     }
 
     /// Adopts a state without its entries, which were too many at once to be kept.
-    fn skip(&mut self, now: Instant, hosts: &[SimulatedHost], fleet: &Fleet) {
-        self.answers.skip(self.newest.applied(), fleet.applied());
-        let before = core::mem::replace(&mut self.newest, fleet.clone());
+    fn skip(&mut self, now: Instant, hosts: &[SimulatedHost], cluster: &ClusterState) {
+        self.answers.skip(self.newest.applied(), cluster.applied());
+        let before = core::mem::replace(&mut self.newest, cluster.clone());
         self.moved_on(now, hosts, &before, None);
     }
 
@@ -169,7 +172,7 @@ impl Judge {
         &mut self,
         now: Instant,
         hosts: &[SimulatedHost],
-        before: &Fleet,
+        before: &ClusterState,
         entry: Option<&Committed<'_>>,
     ) {
         self.restarts.follow(now, &self.newest);
@@ -207,7 +210,9 @@ impl Judge {
             if self.newest.permits().contains_key(&permit.id) {
                 continue;
             }
-            if let Some(Command::Override { fenced, .. }) = entry.map(|it| &it.verified.command) {
+            if let Some(ClusterCommand::Override { fenced, .. }) =
+                entry.map(|it| &it.verified.command)
+            {
                 self.overridden.insert(permit.id);
                 self.fenced.extend(fenced.then_some(permit.node));
             }
@@ -229,8 +234,8 @@ impl Judge {
         }
     }
 
-    pub(super) fn collect_begun(&mut self, fleet: &Fleet) {
-        for permit in fleet.permits().values() {
+    pub(super) fn collect_begun(&mut self, cluster: &ClusterState) {
+        for permit in cluster.permits().values() {
             if let PermitPhase::Begun { incarnation, nonce } = permit.phase {
                 let begun = (permit.node, incarnation, nonce);
                 self.begun.entry(permit.id).or_default().insert(begun);
@@ -240,7 +245,7 @@ impl Judge {
 }
 
 /// Returns the events between two states of the log.
-fn news(before: &Fleet, after: &Fleet) -> Vec<Moment> {
+fn news(before: &ClusterState, after: &ClusterState) -> Vec<Moment> {
     let mut news = Vec::new();
     for permit in after.permits().values() {
         let old = before.permits().get(&permit.id);
@@ -256,13 +261,13 @@ fn news(before: &Fleet, after: &Fleet) -> Vec<Moment> {
     }
     let gone = before.permits().values().filter(|it| !after.permits().contains_key(&it.id));
     news.extend(gone.map(|permit| Moment::Closed(permit.node)));
-    let last = |fleet: &Fleet| {
-        fleet.groups().get(&group()).and_then(|it| it.rollouts.last()).map(|it| it.id)
+    let last = |cluster: &ClusterState| {
+        cluster.groups().get(&group()).and_then(|it| it.rollouts.last()).map(|it| it.id)
     };
     if last(after) > last(before) {
         news.push(Moment::Created);
     }
-    let switch = |fleet: &Fleet| fleet.groups().get(&group())?.active()?.switch;
+    let switch = |cluster: &ClusterState| cluster.groups().get(&group())?.active()?.switch;
     if switch(after).is_some() && switch(before).is_some() && switch(after) != switch(before) {
         news.push(Moment::Switched);
     }

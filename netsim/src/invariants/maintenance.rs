@@ -2,11 +2,11 @@
 //! happens to its daemon.
 
 use baton_base::id::PermitId;
-use baton_rollout::agent::controller::{Balance, ServiceAction};
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::maintenance::WorkState;
-use baton_rollout::fleet::signed_command::VerifiedCommand;
-use baton_rollout::fleet::{Applied, Fleet};
+use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::cluster::signed_command::VerifiedCommand;
+use baton_rollout::cluster::{AppliedEntry, ClusterState};
 
 use super::Judge;
 use crate::engine::event::Host;
@@ -26,12 +26,13 @@ impl Judge {
 
 /// Checks that a server which reports its reboot has rebooted. `before` is the state before the report.
 pub(super) fn check_reboot(
-    before: &Fleet,
+    before: &ClusterState,
     hosts: &[SimulatedHost],
     verified: &VerifiedCommand,
-    applied: &Applied,
+    applied: &AppliedEntry,
 ) -> Result<(), String> {
-    let Command::ReportWork { node, state: WorkState::Succeeded, .. } = &verified.command else {
+    let ClusterCommand::ReportWork { node, state: WorkState::Succeeded, .. } = &verified.command
+    else {
         return Ok(());
     };
     let reboot = before.maintenance_of(*node).and_then(|maintenance| maintenance.ends_boot);
@@ -66,11 +67,11 @@ pub(super) fn check(
         // Before the log arrives, a disk from an older image cannot know of the maintenance: see docs/safety.md.
         let daemon = machine.daemon.as_ref();
         let can_know = !machine.restored
-            || daemon.is_some_and(|daemon| daemon.fleet().permits().contains_key(&permit.id));
+            || daemon.is_some_and(|daemon| daemon.cluster().permits().contains_key(&permit.id));
         goes_on && can_know && judge.works.contains(&permit.id)
     });
     match worked_on {
-        Some(permit) if *action == ServiceAction::Balance(Balance::Up) => Err(format!(
+        Some(permit) if *action == ServiceAction::Balance(BalancerInstruction::Up) => Err(format!(
             "rule Closing (maintenance): host {host} puts its service into use while a person works there under \
              permit {}",
             permit.id

@@ -58,13 +58,13 @@ use baton_base::id::{Incarnation, LogIndex, NodeId, Nonce, PermitId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_mesh::consensus::Voter;
-use baton_protocol::node::{Answer, Failure, Node, Operation};
+use baton_protocol::node::{Node, Operation, OperationError, OperationResponse};
 use baton_protocol::wire::Message;
 use baton_rollout::agent::controller::ServiceAction;
 use baton_rollout::agent::journal::Journal;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::signed_command::Statement;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::signed_command::CommandEnvelope;
 use baton_rollout::slot::Slot;
 
 use crate::engine::event::Host;
@@ -86,7 +86,7 @@ pub(crate) struct Judge {
     seen: BTreeMap<Host, (u64, LogIndex)>,
     states: agreement::States,
     /// The most advanced state that any host has applied.
-    newest: Fleet,
+    newest: ClusterState,
     /// Highest level that an entry on any disk gives to the mesh, committed or not.
     decided_level: Level,
     begun: BTreeMap<PermitId, BTreeSet<Begun>>,
@@ -172,7 +172,7 @@ impl Judge {
         }
     }
 
-    pub(crate) fn newest(&self) -> &Fleet {
+    pub(crate) fn newest(&self) -> &ClusterState {
         &self.newest
     }
 
@@ -187,9 +187,9 @@ impl Judge {
         let result = self.promises.sent(host, machine, &message);
         self.check(result);
         if let Message::Propose(signed) = &message
-            && let Ok(Statement { command, .. }) = signed.statement()
+            && let Ok(CommandEnvelope { command, .. }) = signed.statement()
         {
-            if let Command::Begin { permit, .. } = command {
+            if let ClusterCommand::Begin { permit, .. } = command {
                 self.restarts.asked(permit);
             }
             self.proposed(self.now, machine, host, &command);
@@ -197,14 +197,20 @@ impl Judge {
     }
 
     /// Checks a command that `host` proposes to the leader, which may be itself.
-    fn proposed(&mut self, now: Instant, machine: &SimulatedHost, host: Host, command: &Command) {
-        if let Command::Begin { permit, .. } | Command::Close { permit, .. } = command
+    fn proposed(
+        &mut self,
+        now: Instant,
+        machine: &SimulatedHost,
+        host: Host,
+        command: &ClusterCommand,
+    ) {
+        if let ClusterCommand::Begin { permit, .. } | ClusterCommand::Close { permit, .. } = command
             && self.site.permits.contains(permit)
         {
             return;
         }
         self.steps.asked(machine.local(now), machine.config.node, command);
-        if let Command::Begin { permit, .. } = command
+        if let ClusterCommand::Begin { permit, .. } = command
             && let Some(held) = self.newest.permits().get(permit)
             && !held.has_begun()
             && let Some(step) = held.step()
@@ -212,10 +218,10 @@ impl Judge {
             let result = durable::asks(host, machine, &step.group, *permit);
             self.check(result);
         }
-        if let Command::Fail { reason, .. } = command {
+        if let ClusterCommand::Fail { reason, .. } = command {
             self.check(shutdown::check_failure(host, reason));
         }
-        if let Command::Close { permit, incarnation, proof } = command {
+        if let ClusterCommand::Close { permit, incarnation, proof } = command {
             let result = proofs::check(self, now, machine, host, *permit, proof);
             self.check(result);
             self.check(hooks::check_proof(host, machine, proof));
@@ -285,12 +291,12 @@ impl Judge {
         machine: &SimulatedHost,
         since: LogIndex,
         operation: &Operation,
-        answer: &Result<Answer, Failure>,
+        answer: &Result<OperationResponse, OperationError>,
     ) {
         if let Some(daemon) = &machine.daemon
             && !answers::lacks_right(machine.config.operator.as_ref(), operation, answer)
         {
-            self.answers.answered(machine.config.node, daemon.fleet(), since, operation, answer);
+            self.answers.answered(machine.config.node, daemon.cluster(), since, operation, answer);
         }
     }
 
@@ -307,15 +313,15 @@ impl Judge {
     /// Counts the services that are down, and compares those taken down with the leader's permits.
     pub(crate) fn sample(&mut self, hosts: &[SimulatedHost], leader: Option<&Node>) {
         let Some(daemon) = leader else { return };
-        let fleet = daemon.fleet();
-        let group = fleet.groups().get(&group());
+        let cluster = daemon.cluster();
+        let group = cluster.groups().get(&group());
         let counts =
             |machine: &&SimulatedHost| group.is_some_and(|group| group.counts(machine.config.node));
         let down = hosts.iter().filter(|machine| !machine.service.serves()).filter(counts).count();
-        if !fleet.permits().is_empty() {
+        if !cluster.permits().is_empty() {
             self.most_down = self.most_down.max(down);
         }
-        let truth = cap::ground_truth(fleet, hosts, &self.fenced, &self.returning);
+        let truth = cap::ground_truth(cluster, hosts, &self.fenced, &self.returning);
         self.check(truth);
     }
 
@@ -341,14 +347,14 @@ impl Judge {
         );
         let seated = self.seats.leads(host, daemon);
         self.check(seated);
-        let fleet = daemon.fleet();
-        let seen = (machine.daemon_run, fleet.applied());
+        let cluster = daemon.cluster();
+        let seen = (machine.daemon_run, cluster.applied());
         if self.seen.insert(host, seen) != Some(seen) {
-            match self.states.check(host, fleet) {
+            match self.states.check(host, cluster) {
                 Ok(hash) => trace.content(now, 7, hash.as_ref().map_or(&[], |hash| &hash[..])),
                 Err(reason) => self.fail(&reason),
             }
-            self.collect_begun(fleet);
+            self.collect_begun(cluster);
         }
         let told = self.answers.check(&self.newest);
         self.check(told);
@@ -436,7 +442,7 @@ impl Judge {
 fn begun_in(key: &DiskKey, value: Option<&[u8]>) -> Option<PermitId> {
     match key {
         DiskKey::Journal(name) if *name == group() => {
-            codec::decode::<Journal>(value?).ok()?.begun()
+            codec::decode::<Journal>(value?).ok()?.begun_permit()
         }
         DiskKey::Maintenance => codec::decode::<Option<PermitId>>(value?).ok()?,
         _ => None,
@@ -459,8 +465,8 @@ fn telling(frame: &[u8]) -> Option<Message> {
 #[cfg(test)]
 mod tests {
     use baton_base::rng::Rng;
-    use baton_rollout::fleet::command::Candidate;
-    use baton_rollout::fleet::signed_command::{Author, SignedCommand};
+    use baton_rollout::cluster::command::JoinCandidate;
+    use baton_rollout::cluster::signed_command::{CommandAuthor, SignedCommand};
 
     use super::*;
     use crate::run::mesh::{Mesh, Voters};
@@ -471,15 +477,15 @@ mod tests {
     fn the_frames_that_the_judge_reads_are_those_that_it_means() {
         let mut rng = Rng::new(1);
         let config = Mesh::new(&mut rng).config(1, &Voters::default(), &Shape::calm(3), &mut rng);
-        let apply = Message::Apply(Candidate {
+        let apply = Message::Apply(JoinCandidate {
             certificate: config.certificate,
             name: config.name,
             zone: None,
             addresses: Vec::new(),
             incarnation: Incarnation(1),
         });
-        let author = Author { mesh: config.mesh, key: &config.key, operator: None };
-        let live = Command::Live { incarnation: Incarnation(1) };
+        let author = CommandAuthor { mesh: config.mesh, key: &config.key, operator: None };
+        let live = ClusterCommand::Live { incarnation: Incarnation(1) };
         let propose = Message::Propose(SignedCommand::sign(author, 0, LogIndex(1), live));
         for message in [apply, propose] {
             assert_eq!(telling(&codec::encode(&message)), Some(message));

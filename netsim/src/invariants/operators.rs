@@ -1,11 +1,11 @@
 //! Property: no order takes effect that no operator has signed.
 
-use baton_rollout::fleet::Applied;
-use baton_rollout::fleet::signed_command::VerifiedCommand;
+use baton_rollout::cluster::AppliedEntry;
+use baton_rollout::cluster::signed_command::VerifiedCommand;
 
 /// Checks a command that was applied.
-pub(super) fn check(verified: &VerifiedCommand, applied: &Applied) -> Result<(), String> {
-    let is_obeyed = verified.command.is_order(verified.by) && applied.outcome.is_ok();
+pub(super) fn check(verified: &VerifiedCommand, applied: &AppliedEntry) -> Result<(), String> {
+    let is_obeyed = verified.command.needs_operator(verified.by) && applied.outcome.is_ok();
     if is_obeyed && verified.operator.is_none() {
         return Err(format!("trust: entry {} is an order without an operator", applied.index));
     }

@@ -1,22 +1,23 @@
 //! Rule Own work: a key that may only deploy steers its own rollouts, and passes nothing but an awaited approval.
 
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::{Command, Order};
-use baton_rollout::fleet::rollout::RolloutPhase;
-use baton_rollout::fleet::signed_command::VerifiedCommand;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::{ClusterCommand, RolloutOperation};
+use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::cluster::signed_command::VerifiedCommand;
 
 /// Checks the change that a command has made.
 pub(super) fn check(
-    before: &Fleet,
-    after: &Fleet,
+    before: &ClusterState,
+    after: &ClusterState,
     verified: &VerifiedCommand,
 ) -> Result<(), String> {
-    let (Command::Steer { group, order, .. }, Some(key)) = (&verified.command, &verified.operator)
+    let (ClusterCommand::Steer { group, order, .. }, Some(key)) =
+        (&verified.command, &verified.operator)
     else {
         return Ok(());
     };
     let [Some(old), Some(new)] =
-        [before, after].map(|fleet| fleet.groups().get(group)?.rollouts.last())
+        [before, after].map(|cluster| cluster.groups().get(group)?.rollouts.last())
     else {
         return Ok(());
     };
@@ -24,9 +25,11 @@ pub(super) fn check(
         // The simulated key is on one host.
         _ if old.origin.0 != verified.by => false,
         _ if matches!(old.phase, RolloutPhase::Paused { ordered: true, .. }) => false,
-        Order::Promote => old.awaits_approval() && !new.promoted && new.resumed == old.resumed,
-        Order::Abort | Order::Rollback => !old.is_back(),
-        Order::Pause | Order::Resume => false,
+        RolloutOperation::Promote => {
+            old.awaits_approval() && !new.promoted && new.resumed == old.resumed
+        }
+        RolloutOperation::Abort | RolloutOperation::Rollback => !old.is_rolling_back(),
+        RolloutOperation::Pause | RolloutOperation::Resume => false,
     };
     if is_allowed || old == new || key.rights.groups.contains(group) {
         return Ok(());

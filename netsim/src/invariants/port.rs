@@ -1,13 +1,13 @@
 //! Rule Port: no service asks for users while another program answers at its port.
 
-use baton_rollout::agent::controller::{Balance, ServiceAction};
+use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
 
 use crate::engine::event::Host;
 use crate::host::service::{Port, Service};
 
 /// Checks an action that the agent of `host` is about to take.
 pub(super) fn check(host: Host, instance: &Service, action: &ServiceAction) -> Result<(), String> {
-    if *action == ServiceAction::Balance(Balance::Up) && instance.port == Port::Taken {
+    if *action == ServiceAction::Balance(BalancerInstruction::Up) && instance.port == Port::Taken {
         return Err(format!(
             "rule Port: host {host} asks for users, and another program has its port"
         ));

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::time::Instant;
-use baton_rollout::agent::controller::{Balance, ServiceAction};
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::group::Standing;
-use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::group::MemberState;
+use baton_rollout::cluster::rollout::RolloutPhase;
 use baton_rollout::slot::Slot;
 
 use super::Judge;
@@ -38,12 +38,12 @@ impl Starts {
         let service = &machine.service;
         let release = match action {
             ServiceAction::Start { release } if service.process == Process::None => Some(*release),
-            ServiceAction::Balance(Balance::Up) if service.drained => service.release(),
+            ServiceAction::Balance(BalancerInstruction::Up) if service.drained => service.release(),
             _ => None,
         };
         let Some((daemon, release)) = machine.daemon.as_ref().zip(release) else { return Ok(()) };
-        let (fleet, node, local) = (daemon.fleet(), machine.config.node, machine.local(now));
-        let confirmed = fleet.members().get(&node).map(|it| it.incarnation);
+        let (cluster, node, local) = (daemon.cluster(), machine.config.node, machine.local(now));
+        let confirmed = cluster.members().get(&node).map(|it| it.incarnation);
         if confirmed != Some(daemon.agent().report(local).incarnation) {
             let is_early = self.0.get(&host).is_some_and(|it| local.since(*it) < LOG_AWAITED_FOR);
             return match is_early && matches!(action, ServiceAction::Start { .. }) {
@@ -51,17 +51,17 @@ impl Starts {
                 false => Ok(()),
             };
         }
-        let Some(group) = fleet.groups().get(&group()) else { return Ok(()) };
+        let Some(group) = cluster.groups().get(&group()) else { return Ok(()) };
         let has_ended = group.rollouts.last().is_some_and(|it| {
             matches!(it.phase, RolloutPhase::Done | RolloutPhase::RolledBack { .. })
         });
         // A step that was under way at the end of the rollout is completed first.
-        let moves = service.taken || fleet.permits_of(node).any(|it| it.step().is_some());
-        let is_step = moves && fleet.permit_of(node).is_none_or(|it| it.maintenance().is_none());
-        let is_new = group.members.get(&node).is_none_or(|it| it.standing == Standing::New);
+        let moves = service.taken || cluster.permits_of(node).any(|it| it.step().is_some());
+        let is_step = moves && cluster.permit_of(node).is_none_or(|it| it.maintenance().is_none());
+        let is_new = group.members.get(&node).is_none_or(|it| it.standing == MemberState::New);
         let is_exempt = is_step || is_new || machine.spare.release() == group.stable;
         match has_ended
-            && fleet.level() >= Level::FOURTH
+            && cluster.level() >= Level::FOURTH
             && Some(release) != group.stable
             && !is_exempt
         {
@@ -71,8 +71,8 @@ impl Starts {
     }
 }
 
-fn with_standing(fleet: &Fleet, standing: Standing) -> Vec<NodeId> {
-    let members = fleet.groups().get(&group()).into_iter().flat_map(|it| it.members.iter());
+fn with_standing(cluster: &ClusterState, standing: MemberState) -> Vec<NodeId> {
+    let members = cluster.groups().get(&group()).into_iter().flat_map(|it| it.members.iter());
     members.filter(|(_, it)| it.standing == standing).map(|(node, _)| *node).collect()
 }
 
@@ -81,12 +81,12 @@ impl Judge {
     pub(super) fn check_absence(
         &self,
         hosts: &[SimulatedHost],
-        before: &Fleet,
+        before: &ClusterState,
         entry: &Committed<'_>,
     ) -> Result<(), String> {
-        let [was, is] = [before, &self.newest].map(|it| with_standing(it, Standing::Absent));
+        let [was, is] = [before, &self.newest].map(|it| with_standing(it, MemberState::Absent));
         let Some(node) = is.iter().find(|node| !was.contains(node)) else { return Ok(()) };
-        let all = is.len() + with_standing(&self.newest, Standing::Counted).len();
+        let all = is.len() + with_standing(&self.newest, MemberState::Counted).len();
         if is.len() > 1 && 3 * is.len() > all {
             return Err(format!("rule Absence: {} of {all} servers are absent", is.len()));
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use baton_base::id::{Incarnation, NodeId, PermitId};
 use baton_base::time::Instant;
-use baton_rollout::fleet::command::CloseProof;
+use baton_rollout::cluster::command::CloseProof;
 
 use super::Judge;
 use super::cap::takes_place;
@@ -137,9 +137,9 @@ pub(super) fn check(
             return Ok(());
         }
     };
-    let fleet = &judge.newest;
-    let known = fleet.permits().get(&permit).filter(|permit| takes_place(fleet, permit));
-    let group = known.and_then(|_| fleet.groups().get(&group()));
+    let cluster = &judge.newest;
+    let known = cluster.permits().get(&permit).filter(|permit| takes_place(cluster, permit));
+    let group = known.and_then(|_| cluster.groups().get(&group()));
     let Some(group) = group else { return Ok(()) }; // closed meanwhile and refused, or of a server that does not count
     let Some(standing) = judge.standing.get(&(host, machine.service.slot)) else { return Ok(()) };
     let local = machine.local(now);

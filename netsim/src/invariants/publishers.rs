@@ -13,8 +13,8 @@ pub(super) fn check(
     daemon: &Node,
     forged: ReleaseId,
 ) -> Result<(), String> {
-    let is_accepted = daemon.fleet().releases().contains_key(&forged)
-        || daemon.agent().library().fetching().any(|release| release == forged)
+    let is_accepted = daemon.cluster().releases().contains_key(&forged)
+        || daemon.agent().release_manager().fetching().any(|release| release == forged)
         || machine.service.release() == Some(forged);
     if is_accepted {
         return Err(format!(

@@ -1,15 +1,20 @@
 //! Rule Repetition: an order that is given again neither reverses nor doubles the rollout under way.
 
 use baton_base::level::Level;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::{Command, Order};
-use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::{ClusterCommand, RolloutOperation};
+use baton_rollout::cluster::rollout::RolloutPhase;
 
 use crate::run::mesh::group;
 
 /// Checks what one command has made of the rollout that was under way.
-pub(super) fn check(before: &Fleet, after: &Fleet, command: &Command) -> Result<(), String> {
-    let [Some(was), Some(is)] = [before, after].map(|fleet| fleet.groups().get(&group())) else {
+pub(super) fn check(
+    before: &ClusterState,
+    after: &ClusterState,
+    command: &ClusterCommand,
+) -> Result<(), String> {
+    let [Some(was), Some(is)] = [before, after].map(|cluster| cluster.groups().get(&group()))
+    else {
         return Ok(());
     };
     let Some((old, new)) = was.active().zip(is.active()).filter(|_| before.level() >= Level::SIXTH)
@@ -19,12 +24,14 @@ pub(super) fn check(before: &Fleet, after: &Fleet, command: &Command) -> Result<
     let is_rollback = was.stable != Some(old.release) && was.completed.contains(&old.release);
     let is_persons_pause = matches!(old.phase, RolloutPhase::Paused { ordered: true, .. });
     match command {
-        Command::Steer { order: Order::Rollback, .. }
+        ClusterCommand::Steer { order: RolloutOperation::Rollback, .. }
             if is_rollback && old.target() != new.target() =>
         {
             Err(format!("rule Repetition: a second rollback reverses {}", old.id))
         }
-        Command::CreateRollout(_) if is_persons_pause && old.id == new.id && new.may_start() => {
+        ClusterCommand::CreateRollout(_)
+            if is_persons_pause && old.id == new.id && new.may_start() =>
+        {
             Err(format!("rule Repetition: a second deployment ends a person's pause of {}", old.id))
         }
         _ => Ok(()),

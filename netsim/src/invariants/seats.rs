@@ -7,7 +7,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, Term, VoterId};
 use baton_mesh::consensus::VoterRole;
 use baton_protocol::node::Node;
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 
 use crate::engine::event::Host;
 
@@ -34,15 +34,15 @@ impl Seats {
     }
 
     /// Checks the voters' ids after a change of the log.
-    pub(super) fn check(&mut self, fleet: &Fleet) -> Result<(), String> {
-        let allotted = fleet.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
-        for (voter, node) in allotted.chain(fleet.voters().all()) {
+    pub(super) fn check(&mut self, cluster: &ClusterState) -> Result<(), String> {
+        let allotted = cluster.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
+        for (voter, node) in allotted.chain(cluster.voters().all()) {
             let first = *self.nodes.entry(voter).or_insert(node);
             if first != node {
                 return Err(format!("voters: the id {voter} of one node is given to another"));
             }
         }
-        let seated = fleet.voters().all().map(|(voter, _)| voter).collect_set();
+        let seated = cluster.voters().all().map(|(voter, _)| voter).collect_set();
         self.gone.extend(self.seated.difference(&seated));
         if let Some(voter) = seated.intersection(&self.gone).next() {
             return Err(format!("voters: the id {voter} has left the voters and is back"));

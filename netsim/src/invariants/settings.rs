@@ -1,10 +1,10 @@
 //! Rules Settings and Secrets: failed settings do not stay, and only servers that an operator has admitted can read a variable.
 
-use baton_protocol::node::settings::Offer;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::settings::SettingsCommand;
-use baton_rollout::fleet::signed_command::VerifiedCommand;
+use baton_protocol::node::settings::ProcessSettings;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::settings::SettingsCommand;
+use baton_rollout::cluster::signed_command::VerifiedCommand;
 
 use super::Judge;
 use crate::engine::event::Host;
@@ -16,7 +16,7 @@ pub(super) fn check_author(verified: &VerifiedCommand) -> Result<(), String> {
     let may_release = verified.operator.as_ref().is_some_and(|it| !it.rights.services.is_empty());
     match matches!(
         verified.command,
-        Command::Settings(SettingsCommand::Change(_) | SettingsCommand::Lines(_))
+        ClusterCommand::Settings(SettingsCommand::Change(_) | SettingsCommand::Lines(_))
     ) && !may_release
     {
         true => Err("rule Secrets: a key that may release nothing sets a variable".to_owned()),
@@ -25,9 +25,13 @@ pub(super) fn check_author(verified: &VerifiedCommand) -> Result<(), String> {
 }
 
 /// Returns why a service of a group at rest is not on the settings in force.
-pub(crate) fn lagging(fleet: &Fleet, host: Host, machine: &SimulatedHost) -> Option<String> {
+pub(crate) fn lagging(
+    cluster: &ClusterState,
+    host: Host,
+    machine: &SimulatedHost,
+) -> Option<String> {
     let (has, wanted) =
-        (machine.service.settings.id, fleet.groups().get(&group())?.settings.in_force);
+        (machine.service.settings.id, cluster.groups().get(&group())?.settings.in_force);
     (has != wanted).then(|| {
         format!("rule Settings: host {host} runs with revision {has}, and not with {wanted}")
     })
@@ -35,8 +39,8 @@ pub(crate) fn lagging(fleet: &Fleet, host: Host, machine: &SimulatedHost) -> Opt
 
 impl Judge {
     /// Checks the settings that a daemon has opened.
-    pub(crate) fn offered(&mut self, host: Host, machine: &SimulatedHost, offer: &Offer) {
-        let revisions = [&offer.usual].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
+    pub(crate) fn offered(&mut self, host: Host, machine: &SimulatedHost, offer: &ProcessSettings) {
+        let revisions = [&offer.current].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
         let can_read = revisions.flat_map(|it| it.variables.values()).any(Option::is_some);
         if can_read && !self.admitted.contains(&machine.config.node) {
             self.fail(&format!(
@@ -46,8 +50,13 @@ impl Judge {
     }
 
     /// Checks the settings with which a service has just been told to start.
-    pub(crate) fn starts_with(&mut self, host: Host, machine: &SimulatedHost, offer: &Offer) {
-        let group = machine.daemon.as_ref().and_then(|it| it.fleet().groups().get(&group()));
+    pub(crate) fn starts_with(
+        &mut self,
+        host: Host,
+        machine: &SimulatedHost,
+        offer: &ProcessSettings,
+    ) {
+        let group = machine.daemon.as_ref().and_then(|it| it.cluster().groups().get(&group()));
         // A server that has started before there were lines goes on.
         if self.prepared.insert(machine.config.node)
             && group.is_some_and(|it| it.settings.lines.is_some())
@@ -56,7 +65,7 @@ impl Judge {
                 "rule Parity: the new host {host} starts without the group's lines"
             ));
         }
-        if group.and_then(|it| it.active()).is_some_and(|it| it.is_back())
+        if group.and_then(|it| it.active()).is_some_and(|it| it.is_rolling_back())
             && offer.on_trial.is_some()
         {
             self.fail(&format!(

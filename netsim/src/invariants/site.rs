@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use baton_base::id::{NodeId, PermitId, ReleaseId};
-use baton_rollout::agent::controller::{Balance, ServiceAction};
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::permit::Permit;
-use baton_rollout::fleet::task::{Task, TaskOutcome};
+use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::permit::Permit;
+use baton_rollout::cluster::task::{RolloutTask, TaskOutcome};
 
 use super::Judge;
 use crate::engine::event::Host;
@@ -30,12 +30,12 @@ pub(crate) fn is_for_service(permit: &Permit) -> bool {
 }
 
 /// Returns the permit of `node` that concerns the service.
-pub(crate) fn service_permit(fleet: &Fleet, node: NodeId) -> Option<&Permit> {
-    fleet.permits_of(node).find(|it| is_for_service(it))
+pub(crate) fn service_permit(cluster: &ClusterState, node: NodeId) -> Option<&Permit> {
+    cluster.permits_of(node).find(|it| is_for_service(it))
 }
 
-fn step_of(fleet: &Fleet, node: NodeId) -> Option<&Permit> {
-    fleet.permits_of(node).find(|it| it.is_for(&site()))
+fn step_of(cluster: &ClusterState, node: NodeId) -> Option<&Permit> {
+    cluster.permits_of(node).find(|it| it.is_for_group(&site()))
 }
 
 impl Judge {
@@ -48,13 +48,15 @@ impl Judge {
     ) {
         let node = machine.config.node;
         let counts = self.newest.groups().get(&site()).is_some_and(|it| it.counts(node));
-        let known = machine.daemon.as_ref().and_then(|it| step_of(it.fleet(), node));
+        let known = machine.daemon.as_ref().and_then(|it| step_of(it.cluster(), node));
         let has_begun = known.is_some_and(|it| {
             it.has_begun()
                 && (self.newest.permits().contains_key(&it.id) || self.overridden.contains(&it.id))
         });
         match action {
-            ServiceAction::Balance(Balance::Drain) | ServiceAction::Stop if counts && has_begun => {
+            ServiceAction::Balance(BalancerInstruction::Drain) | ServiceAction::Stop
+                if counts && has_begun =>
+            {
                 self.fail(&format!(
                     "rule Switch of files: host {host} takes its site out of use for a release of files"
                 ));
@@ -73,14 +75,18 @@ impl Judge {
 
 impl Site {
     /// Checks a change of the log.
-    pub(super) fn follow(&mut self, before: &Fleet, after: &Fleet) -> Result<(), String> {
+    pub(super) fn follow(
+        &mut self,
+        before: &ClusterState,
+        after: &ClusterState,
+    ) -> Result<(), String> {
         let Some(group) = after.groups().get(&site()) else { return Ok(()) };
         let own = after.permits().values().filter(|it| !is_for_service(it));
         let is_granted = own.filter(|it| self.permits.insert(it.id)).count() > 0;
         if after.applied() != before.applied().next() {
             return Ok(());
         }
-        let moving = after.permits().values().filter(|it| it.is_for(&site())).count();
+        let moving = after.permits().values().filter(|it| it.is_for_group(&site())).count();
         if is_granted && moving > (group.counted().count() / 10).max(1) {
             return Err(format!(
                 "rule Cap: {moving} servers of the site move at entry {}",
@@ -102,6 +108,6 @@ impl Site {
 
 /// Returns the release under way, if the log says that its task is done.
 fn migrated_release(group: &Group) -> Option<ReleaseId> {
-    let is_done = |task: &Task| task.outcome == Some(TaskOutcome::Succeeded);
+    let is_done = |task: &RolloutTask| task.outcome == Some(TaskOutcome::Succeeded);
     group.active().filter(|it| it.tasks.iter().any(is_done)).map(|it| it.release)
 }

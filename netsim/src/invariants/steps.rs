@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_base::id::{Incarnation, NodeId, Nonce, PermitId};
 use baton_base::time::Instant;
 use baton_rollout::agent::controller::ServiceAction;
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::permit::Permit;
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::permit::Permit;
 
 use super::Judge;
 use crate::engine::event::Host;
@@ -34,8 +34,8 @@ pub(super) struct Steps {
 }
 
 impl Steps {
-    pub(super) fn asked(&mut self, local: Instant, node: NodeId, command: &Command) {
-        if let Command::Begin { permit, incarnation, nonce } = command {
+    pub(super) fn asked(&mut self, local: Instant, node: NodeId, command: &ClusterCommand) {
+        if let ClusterCommand::Begin { permit, incarnation, nonce } = command {
             self.asked.entry((node, *incarnation, *permit, *nonce)).or_insert(local);
         }
     }
@@ -106,7 +106,7 @@ pub(super) fn check(
         return Ok(());
     }
     // Use the permit as the holder knows it, as it may have been overridden meanwhile.
-    let permit = super::site::service_permit(daemon.fleet(), node).map(|permit| permit.id);
+    let permit = super::site::service_permit(daemon.cluster(), node).map(|permit| permit.id);
     let begun = permit.and_then(|permit| {
         let one = (host, machine.daemon_run, permit);
         Some((one, *judge.steps.begun.get(&one)?))

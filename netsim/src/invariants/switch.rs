@@ -4,12 +4,12 @@
 use core::time::Duration;
 
 use baton_base::limits::HEALTH_REPORT_AGE_MAX;
-use baton_rollout::agent::controller::{Balance, ServiceAction};
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::{Command, Decision, Verdict};
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::rollout::Rollout;
-use baton_rollout::fleet::switch::SwitchStep;
+use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::blue_green::SwitchStep;
+use baton_rollout::cluster::command::{ClusterCommand, Decision, RolloutVerdict};
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::rollout::Rollout;
 use baton_rollout::slot::Slot;
 
 use super::Judge;
@@ -21,8 +21,8 @@ use crate::run::mesh::group;
 /// Time in which a probe sees a failure, and the slowest disk writes a decision.
 const SLACK: Duration = Duration::from_secs(2);
 
-fn active(fleet: &Fleet) -> Option<&Rollout> {
-    fleet.groups().get(&group()).and_then(Group::active)
+fn active(cluster: &ClusterState) -> Option<&Rollout> {
+    cluster.groups().get(&group()).and_then(Group::active)
 }
 
 impl Judge {
@@ -39,10 +39,14 @@ impl Judge {
         let rollouts = self.newest.groups().values().flat_map(|group| &group.rollouts);
         let is_first = rollouts.filter(|it| it.release == rollout.release).count() == 1;
         let is_green = |slot| is_first && machine.instance(slot).release() == Some(rollout.release);
-        if rollout.prepares() && is_green(slot) && *action == ServiceAction::Balance(Balance::Up) {
+        if rollout.is_preparing()
+            && is_green(slot)
+            && *action == ServiceAction::Balance(BalancerInstruction::Up)
+        {
             return Err(format!("rule Switch: host {host} puts green into use before the switch"));
         }
-        let is_undisturbed = rollout.may_start() && rollout.resumed == 0 && !rollout.is_back();
+        let is_undisturbed =
+            rollout.may_start() && rollout.resumed == 0 && !rollout.is_rolling_back();
         let overlaps = rollout.switch == Some(SwitchStep::Overlapping) && is_undisturbed;
         if overlaps && is_green(slot.other()) && self.is_leaving(machine, (host, slot), action) {
             return Err(format!(
@@ -56,16 +60,18 @@ impl Judge {
     pub(super) fn check_switch(
         &self,
         hosts: &[SimulatedHost],
-        before: &Fleet,
+        before: &ClusterState,
         entry: &Committed<'_>,
     ) -> Result<(), String> {
-        let Command::Decide(Decision { verdict: Some(Verdict::Switch { servers }), .. }) =
-            &entry.verified.command
+        let ClusterCommand::Decide(Decision {
+            verdict: Some(RolloutVerdict::Switch { servers }),
+            ..
+        }) = &entry.verified.command
         else {
             return Ok(());
         };
         let switched = active(&self.newest)
-            .filter(|it| it.has_switched() && active(before).is_some_and(Rollout::prepares));
+            .filter(|it| it.has_switched() && active(before).is_some_and(Rollout::is_preparing));
         let Some((rollout, decided)) = switched.zip(entry.decided.as_ref()) else { return Ok(()) };
         let is_proven = |host: Host| {
             let mut proofs = Slot::BOTH

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_base::id::{PermitId, ReleaseId, RolloutId, TaskName};
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::{CloseProof, Command};
-use baton_rollout::fleet::permit::Permit;
-use baton_rollout::fleet::rollout::RolloutPhase;
-use baton_rollout::fleet::task::{Task, TaskOutcome, TaskRun};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::{CloseProof, ClusterCommand};
+use baton_rollout::cluster::permit::Permit;
+use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::cluster::task::{RolloutTask, TaskOutcome, TaskRun};
 use baton_spec::task::TaskTime;
 
 use super::Judge;
@@ -53,8 +53,8 @@ impl Judge {
 }
 
 /// Returns the result of a rollout's task.
-fn outcome(fleet: &Fleet, id: RolloutId, task: &TaskName) -> Option<TaskOutcome> {
-    let rollout = fleet.groups().get(&group())?.rollouts.iter().find(|it| it.id == id)?;
+fn outcome(cluster: &ClusterState, id: RolloutId, task: &TaskName) -> Option<TaskOutcome> {
+    let rollout = cluster.groups().get(&group())?.rollouts.iter().find(|it| it.id == id)?;
     rollout.tasks.iter().find(|it| it.title.name == *task)?.outcome.clone()
 }
 
@@ -65,14 +65,15 @@ impl Tasks {
     /// A rollout is complete before all its tasks.
     pub(super) fn follow(
         &mut self,
-        before: &Fleet,
-        after: &Fleet,
-        command: &Command,
+        before: &ClusterState,
+        after: &ClusterState,
+        command: &ClusterCommand,
     ) -> Result<(), String> {
         self.apply(before, after, command);
         let rollout = after.groups().get(&group()).and_then(|it| it.rollouts.last());
         let Some(done) = rollout.filter(|it| it.phase == RolloutPhase::Done) else { return Ok(()) };
-        let missing = |task: &&Task| !self.done.contains(&(done.release, task.title.name.clone()));
+        let missing =
+            |task: &&RolloutTask| !self.done.contains(&(done.release, task.title.name.clone()));
         match done.tasks.iter().find(missing) {
             Some(task) => {
                 Err(format!("rule Tasks: {} is done without {}", done.id, task.title.name))
@@ -82,16 +83,16 @@ impl Tasks {
     }
 
     /// Follows the orders of people, unless they were refused.
-    fn apply(&mut self, before: &Fleet, after: &Fleet, command: &Command) {
-        let last = |fleet: &Fleet| {
-            fleet
+    fn apply(&mut self, before: &ClusterState, after: &ClusterState, command: &ClusterCommand) {
+        let last = |cluster: &ClusterState| {
+            cluster
                 .groups()
                 .get(&group())
                 .and_then(|it| it.rollouts.last())
                 .map(|it| (it.id, it.resumed))
         };
         match command {
-            Command::SettleTask { rollout, task, is_done, .. }
+            ClusterCommand::SettleTask { rollout, task, is_done, .. }
                 if outcome(before, *rollout, task) != outcome(after, *rollout, task) =>
             {
                 let rollouts = after.groups().get(&group()).map(|it| it.rollouts.iter());
@@ -105,7 +106,7 @@ impl Tasks {
                 }
             }
             // A new rollout or a retry repeats what is known to have failed.
-            Command::CreateRollout(new) if last(before) != last(after) => {
+            ClusterCommand::CreateRollout(new) if last(before) != last(after) => {
                 let failed = &self.failed;
                 self.started.retain(|task, _| task.0 != new.release || !failed.contains(task));
             }
@@ -131,11 +132,11 @@ impl Tasks {
     /// Checks that the tasks before `release` are done when a service starts it.
     pub(super) fn service_starts(
         &self,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         host: Host,
         release: ReleaseId,
     ) -> Result<(), String> {
-        let header = fleet.releases().get(&release).map(|it| &it.header);
+        let header = cluster.releases().get(&release).map(|it| &it.header);
         let tasks = header.into_iter().flat_map(|header| &header.tasks);
         let mut missing = tasks
             .filter(|it| it.when == TaskTime::Before)

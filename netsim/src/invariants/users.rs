@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use baton_base::id::{NodeId, RolloutId};
 use baton_base::level::Level;
 use baton_base::time::Instant;
-use baton_rollout::agent::controller::{Balance, ServiceAction};
-use baton_rollout::fleet::findings::GuardResult;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::policy::OnFailure;
-use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::observations::GuardResult;
+use baton_rollout::cluster::policy::OnFailure;
+use baton_rollout::cluster::rollout::RolloutPhase;
 
 use super::way_back;
 use crate::engine::event::Host;
@@ -122,13 +122,16 @@ impl Users {
 
 /// Checks the rules. `is_calm` says that no fault hinders the mesh.
 pub(crate) fn check(world: &mut World, is_calm: bool) {
-    let fleet = &world.judge.newest;
-    let Some(group) = fleet.groups().get(&group()).filter(|it| it.stable.is_some()) else { return };
+    let cluster = &world.judge.newest;
+    let Some(group) = cluster.groups().get(&group()).filter(|it| it.stable.is_some()) else {
+        return;
+    };
     let is_read = world.shape.balancer.as_ref().is_some_and(|it| it.load.is_some())
         && !group.watchers.is_empty();
-    let applies = is_calm && is_read && fleet.level() >= Level::FOURTH && world.leader().is_some();
+    let applies =
+        is_calm && is_read && cluster.level() >= Level::FOURTH && world.leader().is_some();
     let found = RULES.map(|(rule, seconds, is_so)| (rule, seconds, applies && is_so(world, group)));
-    let forward = fleet
+    let forward = cluster
         .permits()
         .values()
         .filter(|it| super::site::is_for_service(it))
@@ -140,7 +143,7 @@ pub(crate) fn check(world: &mut World, is_calm: bool) {
     if let Some(rollout) =
         stopped.filter(|it| world.judge.users.stopped.replace(it.id) != Some(it.id))
     {
-        world.tally.happened(if rollout.is_back() { TURNED_BACK } else { PAUSED });
+        world.tally.happened(if rollout.is_rolling_back() { TURNED_BACK } else { PAUSED });
     }
     for (rule, seconds, is_so) in found {
         let since = &mut world.judge.users.since;
@@ -162,8 +165,8 @@ pub(super) fn check_action(
     service: &Service,
     action: &ServiceAction,
 ) -> Result<(), String> {
-    let returns =
-        *action == ServiceAction::Balance(Balance::Up) && service.answer == AgentAnswer::Down;
+    let returns = *action == ServiceAction::Balance(BalancerInstruction::Up)
+        && service.answer == AgentAnswer::Down;
     match returns && !service.was_ready {
         true => Err(format!(
             "rule Shared failure: host {host} asks for users, and has never been ready"
@@ -194,7 +197,7 @@ fn leaves_for_dead_release(world: &World, group: &Group) -> bool {
         && load.is_some_and(|load| load.breaks == Breaks::Everything && !load.is_late)
         && is_last
         && behaves(world, group, ReleaseBehavior::Errs)
-        && group.active().is_some_and(|it| !it.is_back() && !it.skips_guard)
+        && group.active().is_some_and(|it| !it.is_rolling_back() && !it.skips_guard)
 }
 
 /// Whether the group has completed a release that breaks this part of the site.
@@ -223,7 +226,7 @@ fn serves_broken_page(world: &World, _: &Group) -> bool {
 }
 
 fn blames_for_shared_page(world: &World, group: &Group) -> bool {
-    let reason = group.active().and_then(|it| it.back());
+    let reason = group.active().and_then(|it| it.rollback_reason());
     world.now < world.around.burst.1
         && reason.is_some_and(|it| it.contains("/ answers 500"))
         && behaves(world, group, ReleaseBehavior::Good)
@@ -246,7 +249,8 @@ fn spreads_errors(world: &World, group: &Group) -> bool {
 /// Under faults, a good release may well fail where it runs. So this holds only during a burst that hits all servers.
 fn blames_good_release(world: &World, group: &Group) -> bool {
     let is_blamed = group.active().is_some_and(|it| {
-        it.is_back() && it.findings.errors.is_some_and(|it| it.result == GuardResult::Failed)
+        it.is_rolling_back()
+            && it.findings.errors.is_some_and(|it| it.result == GuardResult::Failed)
     });
     is_blamed && world.now < world.around.burst.1 && behaves(world, group, ReleaseBehavior::Good)
 }
@@ -282,13 +286,13 @@ fn empties_balancer(world: &World, group: &Group) -> bool {
         && world.hosts.iter().any(could_stay)
 }
 
-/// `baton status` says "All is well" only if `Evidence::trouble` finds none.
+/// `baton status` says "All is well" only if `HealthReports::trouble` finds none.
 fn overlooks_errors(world: &World, _: &Group) -> bool {
     let sees_no_trouble = || {
         let machine = &world.hosts[world.leader()?];
         let (daemon, now, name) = (machine.daemon.as_ref()?, machine.local(world.now), group());
-        let (fleet, group) = (daemon.fleet(), daemon.fleet().groups().get(&name)?);
-        Some(daemon.coordinator()?.evidence().trouble(now, fleet, (&name, group)).is_none())
+        let (cluster, group) = (daemon.cluster(), daemon.cluster().groups().get(&name)?);
+        Some(daemon.coordinator()?.reports().trouble(now, cluster, (&name, group)).is_none())
     };
     !hangs(world)
         && world.judge.users.exceed(3, |it| it != Served::Well)

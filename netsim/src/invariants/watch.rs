@@ -1,8 +1,8 @@
 //! Rule Watch: a new release is not done before it has been watched for as long as its group asks.
 
 use baton_base::time::Instant;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::rollout::RolloutPhase;
 
 use crate::run::mesh::group;
 
@@ -15,15 +15,15 @@ impl Watch {
     pub(super) fn follow(
         &mut self,
         now: Instant,
-        before: &Fleet,
-        after: &Fleet,
+        before: &ClusterState,
+        after: &ClusterState,
     ) -> Result<(), String> {
         let Some((old, new)) = before.groups().get(&group()).zip(after.groups().get(&group()))
         else {
             return Ok(());
         };
         let Some(rollout) = old.active() else { return Ok(()) };
-        if before.behind(old, rollout.release).next().is_some() {
+        if before.pending_members(old, rollout.release).next().is_some() {
             self.0 = Some(now);
         }
         let is_done =

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::level::Level;
 use baton_base::time::Instant;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::findings::GuardResult;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::health::AlarmKind;
-use baton_rollout::fleet::permit::Permit;
-use baton_rollout::fleet::rollout::{Rollout, RolloutPhase};
-use baton_rollout::fleet::task::TaskOutcome;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::health::AlarmKind;
+use baton_rollout::cluster::observations::GuardResult;
+use baton_rollout::cluster::permit::Permit;
+use baton_rollout::cluster::rollout::{Rollout, RolloutPhase};
+use baton_rollout::cluster::task::TaskOutcome;
 
 use super::Judge;
 use crate::engine::world::World;
@@ -34,26 +34,27 @@ pub(super) struct Rollbacks {
     targets: BTreeSet<ReleaseId>,
 }
 
-fn rollback(fleet: &Fleet) -> Option<(&Group, &Rollout)> {
-    let group = fleet.groups().get(&group()).filter(|_| fleet.level() >= Level::FOURTH)?;
-    let returns =
-        |it: &&Rollout| !it.renews() && it.target().is_some_and(|it| group.completed.contains(&it));
+fn rollback(cluster: &ClusterState) -> Option<(&Group, &Rollout)> {
+    let group = cluster.groups().get(&group()).filter(|_| cluster.level() >= Level::FOURTH)?;
+    let returns = |it: &&Rollout| {
+        !it.restarts_all() && it.target().is_some_and(|it| group.completed.contains(&it))
+    };
     Some((group, group.active().filter(returns)?))
 }
 
-pub(super) fn goes_back(fleet: &Fleet) -> bool {
-    rollback(fleet).is_some()
+pub(super) fn goes_back(cluster: &ClusterState) -> bool {
+    rollback(cluster).is_some()
 }
 
 /// Returns the number of permits that a rollback may have at least, whatever the policy says.
-pub(super) fn limit(fleet: &Fleet) -> u32 {
-    rollback(fleet).map_or(0, |(_, it)| it.limits.max_unavailable.unwrap_or(1))
+pub(super) fn limit(cluster: &ClusterState) -> u32 {
+    rollback(cluster).map_or(0, |(_, it)| it.limits.max_unavailable.unwrap_or(1))
 }
 
 impl Rollbacks {
     /// Notes a state of the log that holds now, or has held until now.
-    pub(super) fn note(&mut self, now: Instant, fleet: &Fleet) {
-        let Some((group, rollout)) = rollback(fleet) else { return };
+    pub(super) fn note(&mut self, now: Instant, cluster: &ClusterState) {
+        let Some((group, rollout)) = rollback(cluster) else { return };
         self.went_back = Some(now);
         self.targets.extend(rollout.target());
         let is_allowed = rollout.limits.allow_downtime
@@ -104,8 +105,8 @@ impl Judge {
 
 /// Whether a rollback has no permit, although two servers serve and one of them could go back.
 pub(super) fn is_stuck(world: &World, _: &Group) -> bool {
-    let fleet = world.judge.newest();
-    let Some((group, rollout)) = rollback(fleet).filter(|(_, it)| it.may_start()) else {
+    let cluster = world.judge.newest();
+    let Some((group, rollout)) = rollback(cluster).filter(|(_, it)| it.may_start()) else {
         return false;
     };
     let serves = |it: &&SimulatedHost| {
@@ -114,16 +115,16 @@ pub(super) fn is_stuck(world: &World, _: &Group) -> bool {
     let serving = || world.hosts.iter().filter(serves);
     let is_read =
         world.shape.balancer.as_ref().is_some_and(|it| world.hosts[it.host].daemon.is_some());
-    (is_read || fleet.level() >= Level::FIFTH)
-        && !fleet.permits().values().any(super::site::is_for_service)
+    (is_read || cluster.level() >= Level::FIFTH)
+        && !cluster.permits().values().any(super::site::is_for_service)
         && serving().count() > 1
         && serving().any(|it| it.service.release() != rollout.target())
 }
 
 /// Checks a rollout that one entry has replaced with another.
-pub(super) fn check_correction(before: &Fleet, after: &Fleet) -> Result<(), String> {
+pub(super) fn check_correction(before: &ClusterState, after: &ClusterState) -> Result<(), String> {
     let [old, new] =
-        [before, after].map(|fleet| fleet.groups().get(&group()).and_then(Group::active));
+        [before, after].map(|cluster| cluster.groups().get(&group()).and_then(Group::active));
     let Some((old, _)) = old
         .zip(new)
         .filter(|(old, new)| old.id != new.id && after.applied() == before.applied().next())

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use baton_base::id::NodeId;
-use baton_rollout::fleet::permit::Permit;
-use baton_rollout::fleet::zones::Zones;
+use baton_rollout::cluster::permit::Permit;
+use baton_rollout::cluster::zones::ZonePolicy;
 
 use super::Judge;
 use crate::host::simulated_host::SimulatedHost;
@@ -17,8 +17,9 @@ pub(super) fn check(
     (machine, permit): (&SimulatedHost, &Permit),
     down: &BTreeSet<NodeId>,
 ) -> Result<(), String> {
-    let (fleet, own) = (&judge.newest, &machine.config);
-    let Some(group) = fleet.groups().get(&group()).filter(|it| it.policy.zones != Zones::Ignore)
+    let (cluster, own) = (&judge.newest, &machine.config);
+    let Some(group) =
+        cluster.groups().get(&group()).filter(|it| it.policy.zones != ZonePolicy::Ignore)
     else {
         return Ok(());
     };
@@ -34,10 +35,10 @@ pub(super) fn check(
         return Ok(());
     }
     let is_taken = |node| {
-        super::site::service_permit(fleet, node).is_some_and(|it| {
+        super::site::service_permit(cluster, node).is_some_and(|it| {
             judge.moved.contains(&it.id)
                 && it.step().is_none_or(|step| {
-                    step.kind == baton_rollout::fleet::permit::PermitKind::Restart
+                    step.kind == baton_rollout::cluster::permit::PermitKind::Restart
                 })
         }) && judge.down_since.contains_key(&node)
     };

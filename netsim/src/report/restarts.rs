@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use baton_base::id::PermitId;
 use baton_base::time::Instant;
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 
 /// Times of a closed permit, in virtual time from the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,14 +36,14 @@ pub(crate) struct Restarts {
 
 impl Restarts {
     /// Records the permits in a new state of the log.
-    pub(crate) fn follow(&mut self, now: Instant, fleet: &Fleet) {
+    pub(crate) fn follow(&mut self, now: Instant, cluster: &ClusterState) {
         let now = now.since(Instant::ZERO);
-        let over = |id: &PermitId| !fleet.permits().contains_key(id);
+        let over = |id: &PermitId| !cluster.permits().contains_key(id);
         let closed: Vec<_> = self.open.keys().copied().filter(over).collect();
         for id in closed {
             self.closed.extend(self.open.remove(&id).map(|it| Restart { closed: now, ..it }));
         }
-        for permit in fleet.permits().values() {
+        for permit in cluster.permits().values() {
             let restart = self.open.entry(permit.id).or_insert_with(|| {
                 self.granted += 1;
                 Restart { granted: now, asked: 0, begun: None, closed: now }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
-use baton_rollout::fleet::permit::Permit;
+use baton_rollout::cluster::permit::Permit;
 
 use crate::engine::event::Host;
 use crate::engine::world::World;
@@ -68,8 +68,8 @@ impl Timeline {
                 spans.push(Span { since: now, stand });
             }
         }
-        let fleet = world.judge.newest();
-        let open = cap::open(fleet);
+        let cluster = world.judge.newest();
+        let open = cap::open(cluster);
         let cap = (open, world.judge.limit());
         if self.cap.last().is_none_or(|(_, open, limit)| (*open, *limit) != cap) {
             self.cap.push((now, cap.0, cap.1));
@@ -106,7 +106,7 @@ fn daemon(machine: &SimulatedHost) -> Daemon {
         _ if machine.lost => Daemon::Lost,
         None => Daemon::Down,
         Some(_) if machine.stopped.is_some() => Daemon::StandsStill,
-        Some(daemon) if daemon.leads() => Daemon::Leads,
+        Some(daemon) if daemon.is_leader() => Daemon::Leads,
         Some(_) => Daemon::Up,
     }
 }

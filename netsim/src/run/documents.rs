@@ -5,9 +5,9 @@ use core::time::Duration;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::document::Document;
-use baton_rollout::fleet::document::ports::of_slots;
-use baton_rollout::fleet::group::Ports;
+use baton_rollout::cluster::document::GroupDocument;
+use baton_rollout::cluster::document::ports::slot_ports;
+use baton_rollout::cluster::group::Ports;
 use baton_rollout::slot::{SideBySide, Slot};
 
 use super::mesh::group;
@@ -39,13 +39,13 @@ impl Director {
             }
             self.order(world, &document);
         }
-        let fleet = world.judge.newest();
-        let idle = fleet
+        let cluster = world.judge.newest();
+        let idle = cluster
             .groups()
             .get(&group())
             .filter(|group| group.active().is_none() && world.now < self.plan.last);
         if let Some(name) = idle.and_then(|group| {
-            Some(fleet.members().get(group.settings.edits.leaving.first()?)?.name.clone())
+            Some(cluster.members().get(group.settings.edits.leaving.first()?)?.name.clone())
         }) && world.rng.chance(1, 10)
         {
             let host = self.anybody(world);
@@ -59,12 +59,12 @@ impl Director {
 
     /// Names the servers again that were taken out.
     pub(super) fn mend_document(&self, world: &mut World) {
-        let fleet = world.judge.newest();
-        let edits = fleet.groups().get(&group()).map(|group| &group.settings.edits);
+        let cluster = world.judge.newest();
+        let edits = cluster.groups().get(&group()).map(|group| &group.settings.edits);
         if edits.is_some_and(|edits| !edits.leaving.is_empty() || !edits.dismissed.is_empty()) {
-            let document = Document {
+            let document = GroupDocument {
                 servers: self.server_names(world).into_iter().collect_set(),
-                ..fleet.document(&group())
+                ..cluster.document(&group())
             };
             self.order(world, &document);
         }
@@ -80,14 +80,14 @@ impl Director {
             .collect()
     }
 
-    fn order(&self, world: &mut World, document: &Document) {
-        let fleet = world.judge.newest();
-        let order = fleet.replacement(
-            (document, fleet.document_generation(&group())),
+    fn order(&self, world: &mut World, document: &GroupDocument) {
+        let cluster = world.judge.newest();
+        let order = cluster.build_replacement(
+            (document, cluster.document_generation(&group())),
             |name| Err(name.to_owned()),
             "ann".to_owned(),
         );
-        for command in order.and_then(|order| fleet.commands_for(&order)).unwrap_or_default() {
+        for command in order.and_then(|order| cluster.commands_for(&order)).unwrap_or_default() {
             let host = self.anybody(world);
             ask(world, host, Operation::EditGroup(Box::new(command)));
         }
@@ -107,8 +107,11 @@ fn take_ports(world: &mut World) {
         else {
             continue;
         };
-        let second =
-            definition.layout.second_port.filter(|_| present.has_second()).map(SideBySide::Port);
+        let second = definition
+            .layout
+            .second_port
+            .filter(|_| present.has_second_port())
+            .map(SideBySide::Port);
         let next = Ports {
             service: definition.layout.port,
             side_by_side: second.or(present.side_by_side),
@@ -119,8 +122,8 @@ fn take_ports(world: &mut World) {
         }
         for slot in Slot::BOTH {
             if slot
-                .pick(of_slots(present))
-                .is_some_and(|port| slot.pick(of_slots(next)) != Some(port))
+                .pick(slot_ports(present))
+                .is_some_and(|port| slot.pick(slot_ports(next)) != Some(port))
             {
                 world.tally.happened("slot changes its port");
                 world.judge.port_changes(&world.hosts[host], host, slot);

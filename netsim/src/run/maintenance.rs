@@ -5,7 +5,7 @@ use core::time::Duration;
 use baton_base::id::{MaintenanceId, NodeId, PermitId};
 use baton_base::level::Level;
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::maintenance::WorkState;
+use baton_rollout::cluster::maintenance::WorkState;
 
 use crate::engine::world::World;
 use crate::run::operators::ask;
@@ -101,13 +101,13 @@ impl Director {
 
     /// Returns all servers in maintenance, and withdraws the requests.
     pub(crate) fn return_servers(&self, world: &mut World) {
-        let fleet = world.judge.newest();
+        let cluster = world.judge.newest();
         let permitted =
-            fleet.permits().values().filter_map(|it| Some((it.node, it.maintenance()?)));
-        let waiting = fleet.waiting().iter().map(|(node, request)| (*node, request));
+            cluster.permits().values().filter_map(|it| Some((it.node, it.maintenance()?)));
+        let waiting = cluster.waiting_maintenance().iter().map(|(node, request)| (*node, request));
         let names = permitted.chain(waiting).filter_map(|(node, maintenance)| {
             let returned = maintenance.state == WorkState::Returned;
-            Some((fleet.members().get(&node)?.name.clone(), maintenance.id)).filter(|_| !returned)
+            Some((cluster.members().get(&node)?.name.clone(), maintenance.id)).filter(|_| !returned)
         });
         for (name, maintenance) in names.collect::<Vec<_>>() {
             let host = self.anybody(world);

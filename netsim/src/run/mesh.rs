@@ -22,11 +22,13 @@ use baton_protocol::node::NodeConfig;
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
 use baton_release::origin::Origin;
-use baton_rollout::agent::releases::Contents;
-use baton_rollout::fleet::group::Ports;
-use baton_spec::job::JobTitle;
-use baton_spec::service::{Drain, OnTimeout, Probe, Readiness, Run, ServiceSpec};
-use baton_spec::task::TaskTitle;
+use baton_rollout::agent::releases::ManifestContents;
+use baton_rollout::cluster::group::Ports;
+use baton_spec::job::JobSummary;
+use baton_spec::service::{
+    DrainSpec, OnTimeout, ProcessSpec, Readiness, ReadinessProbe, ServiceSpec,
+};
+use baton_spec::task::TaskSummary;
 
 use crate::engine::event::Host;
 use crate::host::store::{Made, ReleaseBehavior};
@@ -212,7 +214,7 @@ impl Mesh {
         &self,
         sequence: u64,
         behavior: ReleaseBehavior,
-        tasks: Vec<TaskTitle>,
+        tasks: Vec<TaskSummary>,
         rng: &mut Rng,
     ) -> Made {
         self.release_from(sequence, None, behavior, tasks, rng)
@@ -237,7 +239,7 @@ impl Mesh {
         sequence: u64,
         origin: Option<OfCommit>,
         behavior: ReleaseBehavior,
-        tasks: Vec<TaskTitle>,
+        tasks: Vec<TaskSummary>,
         rng: &mut Rng,
     ) -> Made {
         let shared = (0..8).map(|at| chunk(format!("shared {at}"), 65_536));
@@ -261,7 +263,7 @@ impl Mesh {
         &self,
         sequence: u64,
         behavior: ReleaseBehavior,
-        tasks: Vec<TaskTitle>,
+        tasks: Vec<TaskSummary>,
     ) -> Made {
         let [manifest, chunks] =
             ["manifest", "page"].map(|it| vec![chunk(format!("site's {it} {sequence}"), 4096)]);
@@ -285,12 +287,12 @@ impl Mesh {
             jobs: Vec::new(),
         };
         let mut service = ServiceSpec {
-            run: Run::by_unit(),
+            run: ProcessSpec::for_custom_unit(),
             is_files: true,
             ..spec(Duration::ZERO, OnTimeout::Stop)
         };
         (service.drain.listen, service.ready.deadline) = (None, Duration::from_secs(10));
-        let contents = Contents { chunks: chunks.into(), service: Some(service) };
+        let contents = ManifestContents { chunks: chunks.into(), service: Some(service) };
         Made { signed: self.signer.sign(&header), manifest: manifest.into(), contents, behavior }
     }
 
@@ -299,7 +301,7 @@ impl Mesh {
         sequence: u64,
         behavior: ReleaseBehavior,
         chunks: Vec<ChunkRef>,
-        (expires, tasks, origin): (Option<UnixTime>, Vec<TaskTitle>, Option<OfCommit>),
+        (expires, tasks, origin): (Option<UnixTime>, Vec<TaskSummary>, Option<OfCommit>),
         balancer_delay: Duration,
     ) -> Made {
         let manifest = vec![chunk(format!("manifest {sequence}"), 4096)];
@@ -327,7 +329,7 @@ impl Mesh {
             jobs: self.job_timeout.map(job).into_iter().collect(),
         };
         let signed = self.signer.sign(&header);
-        let contents = Contents {
+        let contents = ManifestContents {
             chunks: chunks.into(),
             service: Some(spec(balancer_delay, self.on_timeout)),
         };
@@ -338,8 +340,8 @@ impl Mesh {
 /// Origin of a release that a follower has built, with the version and the number that it has chosen.
 type OfCommit = (Origin, Version, Sequence);
 
-fn job(timeout: Duration) -> JobTitle {
-    JobTitle { name: name("mail"), schedule: name("* * * * *"), timeout }
+fn job(timeout: Duration) -> JobSummary {
+    JobSummary { name: name("mail"), schedule: name("* * * * *"), timeout }
 }
 
 fn chunk(text: String, len: u32) -> ChunkRef {
@@ -369,14 +371,14 @@ pub(crate) fn gate() -> GateName {
 
 fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
     ServiceSpec {
-        run: Run {
+        run: ProcessSpec {
             command: vec!["./web".to_owned()],
             env: BTreeMap::new(),
             stop_signal: Some(15),
             stop_timeout: Duration::from_secs(10),
         },
         ready: Readiness {
-            probe: Probe::Http("http://127.0.0.1:80/ready".to_owned()),
+            probe: ReadinessProbe::Http("http://127.0.0.1:80/ready".to_owned()),
             interval: Duration::from_millis(500),
             timeout: Duration::from_secs(1),
             deadline: Duration::from_secs(20),
@@ -384,7 +386,7 @@ fn spec(balancer_delay: Duration, on_timeout: OnTimeout) -> ServiceSpec {
             pages: None,
             intended: Default::default(),
         },
-        drain: Drain {
+        drain: DrainSpec {
             listen: Some("127.0.0.1:80".to_owned()),
             timeout: DRAIN_TIMEOUT,
             balancer_delay,

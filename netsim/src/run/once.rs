@@ -12,13 +12,14 @@ const ACTS_AFTER: u64 = 40;
 
 impl Director {
     pub(super) fn free_seat(&self, world: &mut World) {
-        let fleet = world.judge.newest();
-        let Some(seat) = fleet.groups().get(&group()).and_then(|group| group.settings.seat) else {
+        let cluster = world.judge.newest();
+        let Some(seat) = cluster.groups().get(&group()).and_then(|group| group.settings.seat)
+        else {
             return;
         };
         let is_gone =
             world.hosts.iter().all(|machine| machine.lost || machine.config.node != seat.node);
-        if let Ok(node) = fleet.called(seat.node).parse()
+        if let Ok(node) = cluster.node_name(seat.node).parse()
             && is_gone
             && world.rng.chance(1, ACTS_AFTER)
         {

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, NodeName, ReleaseId, RolloutId};
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::command::{Direction, Order};
-use baton_rollout::fleet::group::Standing;
-use baton_rollout::fleet::permit::{Permit, RolloutStep};
-use baton_rollout::fleet::policy::{Cap, PolicyChange, Strategy};
-use baton_rollout::fleet::rollout::RolloutPhase;
-use baton_rollout::fleet::way_back::RollbackLimits;
+use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
+use baton_rollout::cluster::group::MemberState;
+use baton_rollout::cluster::permit::{Permit, RolloutStep};
+use baton_rollout::cluster::policy::{Cap, PolicyChange, RolloutStrategy};
+use baton_rollout::cluster::rollback::RollbackLimits;
+use baton_rollout::cluster::rollout::RolloutPhase;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
@@ -55,7 +55,11 @@ impl Director {
             Some(_) if self.shape.is_unattended() => {}
             Some((_, RolloutPhase::Paused { reason, .. })) if reason.contains(freeze::WINDOW) => {
                 world.tally.happened("stage held by a freeze window");
-                let order = if world.rng.chance(1, 3) { Order::Promote } else { Order::Resume };
+                let order = if world.rng.chance(1, 3) {
+                    RolloutOperation::Promote
+                } else {
+                    RolloutOperation::Resume
+                };
                 ask(
                     world,
                     host,
@@ -70,7 +74,9 @@ impl Director {
                 // A stage that is not complete refuses a promotion. So the last attempt before an abort is to resume.
                 let may_promote = back.is_none() && self.resumed.1 % RESUMES_MAX != RESUMES_MAX - 1;
                 let order = match order {
-                    Order::Resume if may_promote && world.rng.chance(1, 5) => Order::Promote,
+                    RolloutOperation::Resume if may_promote && world.rng.chance(1, 5) => {
+                        RolloutOperation::Promote
+                    }
                     order => order,
                 };
                 let (group, person) = (group(), "ann".to_owned());
@@ -106,13 +112,18 @@ impl Director {
     }
 
     /// Decides whether to resume or abort a paused rollout. Liveness: a good release never needs an abort.
-    fn resume_or_abort(&mut self, world: &mut World, id: RolloutId, release: ReleaseId) -> Order {
+    fn resume_or_abort(
+        &mut self,
+        world: &mut World,
+        id: RolloutId,
+        release: ReleaseId,
+    ) -> RolloutOperation {
         if self.resumed.0 != id {
             self.resumed = (id, 0);
         }
         self.resumed.1 += 1;
         if !self.resumed.1.is_multiple_of(RESUMES_MAX) {
-            return Order::Resume;
+            return RolloutOperation::Resume;
         }
         let made = world.catalog.get(&release);
         if made.is_some_and(|made| made.behavior == ReleaseBehavior::Good)
@@ -122,7 +133,7 @@ impl Director {
             let text = format!("progress: a good release pauses time and again: {rollout:?}");
             world.judge.fail(&text);
         }
-        Order::Abort
+        RolloutOperation::Abort
     }
 
     /// Repairs the mesh after the faults: starts stopped nodes, removes lost ones, ends quarantines, and changes
@@ -175,15 +186,15 @@ impl Director {
     /// Rolls back if an aborted rollout has left holders on a bad release, where they would stay until the next
     /// rollout. A good release must get ready without help.
     fn go_back(&self, world: &mut World) {
-        let fleet = world.judge.newest();
-        let Some(group_now) = fleet.groups().get(&group()) else { return };
+        let cluster = world.judge.newest();
+        let Some(group_now) = cluster.groups().get(&group()) else { return };
         let bad = |release: &ReleaseId| {
             world.catalog.get(release).is_none_or(|it| it.behavior != ReleaseBehavior::Good)
         };
         let stuck = |step: &RolloutStep| {
             step.group == group() && step.failure.is_some() && bad(&step.release)
         };
-        let stuck = fleet.permits().values().filter_map(Permit::step).any(stuck);
+        let stuck = cluster.permits().values().filter_map(Permit::step).any(stuck);
         let (Some(release), None, true) = (group_now.stable, group_now.active(), stuck) else {
             return;
         };
@@ -194,7 +205,7 @@ impl Director {
             Operation::Deploy {
                 group: group(),
                 release,
-                direction: Direction::Back,
+                direction: RolloutDirection::Back,
                 after: None,
                 person,
                 skips_guard: false,
@@ -206,9 +217,9 @@ impl Director {
     /// Raises a cap that allows no restart any more because members have left. Such a cap blocks the rollout, which
     /// says so. Of a group with one member left, the operator accepts the downtime.
     fn raise_cap(&self, world: &mut World) {
-        let fleet = world.judge.newest();
-        let group_now = fleet.groups().get(&group());
-        let limit = group_now.map(|group| group.planned_limit(fleet.level()));
+        let cluster = world.judge.newest();
+        let group_now = cluster.groups().get(&group());
+        let limit = group_now.map(|group| group.planned_limit(cluster.level()));
         if let Some(Err(_)) = limit {
             let cap = Cap { count: Some(1), allow_half: true, ..Cap::default() };
             let max_unavailable = Some(cap);
@@ -230,8 +241,10 @@ impl Director {
         let Some(group) = world.judge.newest().groups().get(&group()) else { return };
         let is_impossible = group.watchers.is_empty() || group.counted().count() < 2;
         if is_impossible && group.canary_stage().is_some() {
-            let change =
-                PolicyChange { strategy: Some(Strategy::Rolling), ..PolicyChange::default() };
+            let change = PolicyChange {
+                strategy: Some(RolloutStrategy::Rolling),
+                ..PolicyChange::default()
+            };
             let host = self.anybody(world);
             ask(world, host, set_group(change));
         }
@@ -261,11 +274,11 @@ impl Director {
 
     /// Brings a new machine if a voter is lost and all members vote: its seat can only go to another member.
     fn replace_voter(&self, world: &mut World, node: NodeId) {
-        let fleet = world.judge.newest();
-        let votes = fleet.votes(node);
+        let cluster = world.judge.newest();
+        let votes = cluster.is_voter(node);
         let spare = |host: &Host| {
             let node = world.hosts[*host].config.node;
-            fleet.members().contains_key(&node) && !fleet.votes(node)
+            cluster.members().contains_key(&node) && !cluster.is_voter(node)
         };
         let spare = world.alive().iter().any(spare);
         let place =
@@ -278,9 +291,9 @@ impl Director {
     fn fence(&self, world: &mut World, node: NodeId, name: NodeName) {
         let asked = self.anybody(world);
         let person = "ann".to_owned();
-        let fleet = world.judge.newest();
-        let permit = fleet.permit_of(node).map(|permit| permit.id);
-        let member = fleet.members().contains_key(&node) && !self.shape.is_unattended();
+        let cluster = world.judge.newest();
+        let permit = cluster.permit_of(node).map(|permit| permit.id);
+        let member = cluster.members().contains_key(&node) && !self.shape.is_unattended();
         // Some operators remove the node first, others override its permit first.
         let remove_first = node.0[0].is_multiple_of(2);
         if member && (permit.is_none() || remove_first) {
@@ -296,7 +309,7 @@ impl Director {
         let node = world.hosts[host].config.node;
         let group_now = world.judge.newest().groups().get(&group());
         let member = group_now.and_then(|it| it.members.get(&node));
-        if member.is_some_and(|it| it.standing == Standing::Quarantined) {
+        if member.is_some_and(|it| it.standing == MemberState::Quarantined) {
             self.returned.insert(host);
             let (node, asked) = (world.hosts[host].config.name.clone(), self.anybody(world));
             let (group, person) = (group(), "ann".to_owned());
@@ -305,9 +318,10 @@ impl Director {
     }
 
     pub(crate) fn is_mended(&self, world: &World) -> bool {
-        let fleet = world.judge.newest();
-        let is_to_remove = |node| fleet.members().contains_key(node) && !self.shape.is_unattended();
-        let left = |node| is_to_remove(node) || fleet.permit_of(*node).is_some();
+        let cluster = world.judge.newest();
+        let is_to_remove =
+            |node| cluster.members().contains_key(node) && !self.shape.is_unattended();
+        let left = |node| is_to_remove(node) || cluster.permit_of(*node).is_some();
         !world.gone.keys().any(left)
     }
 }
@@ -322,12 +336,12 @@ pub(crate) fn set_group(change: PolicyChange) -> Operation {
 }
 
 pub(crate) fn deploy_of(release: ReleaseId) -> Operation {
-    deployment(release, Direction::Forward, false)
+    deployment(release, RolloutDirection::Forward, false)
 }
 
 pub(crate) fn deployment(
     release: ReleaseId,
-    direction: Direction,
+    direction: RolloutDirection,
     allow_downtime: bool,
 ) -> Operation {
     let (group, person) = (group(), "ann".to_owned());

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use baton_base::id::RequestId;
-use baton_protocol::node::{Answer, Failure, Input, Operation};
+use baton_protocol::node::{Input, Operation, OperationError, OperationResponse};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
@@ -43,13 +43,18 @@ impl World {
         self.feed(host, Input::Operate(id, operation));
     }
 
-    pub(crate) fn answered(&mut self, host: Host, id: RequestId, answer: Result<Answer, Failure>) {
+    pub(crate) fn answered(
+        &mut self,
+        host: Host,
+        id: RequestId,
+        answer: Result<OperationResponse, OperationError>,
+    ) {
         let Some(asked) = self.hosts[host].requests.remove(&id) else { return };
         let Asked { operation, asker, since } = asked;
         self.judge.answered(&self.hosts[host], since, &operation, &answer);
         self.note(&format!("host {host} answers {}: {answer:?}", brief(&operation)));
         count(&mut self.tally.answers, answer_kind(&answer));
-        let is_open = matches!(answer, Err(Failure::NoQuorum(_) | Failure::Busy));
+        let is_open = matches!(answer, Err(OperationError::NoQuorum(_) | OperationError::Busy));
         match asker {
             Asker::Operator { tries } if is_open && tries < TRIES_MAX => {
                 self.again(host, operation, tries)
@@ -84,14 +89,14 @@ fn is_about_itself(operation: &Operation) -> bool {
     )
 }
 
-fn answer_kind(answer: &Result<Answer, Failure>) -> &'static str {
+fn answer_kind(answer: &Result<OperationResponse, OperationError>) -> &'static str {
     match answer {
         Ok(_) => "done",
-        Err(Failure::Refused(_)) => "refused",
-        Err(Failure::Conflict(_)) => "conflict",
-        Err(Failure::Frozen(_)) => "frozen",
-        Err(Failure::NoQuorum(_)) => "no quorum",
-        Err(Failure::Busy) => "busy",
+        Err(OperationError::Refused(_)) => "refused",
+        Err(OperationError::Conflict(_)) => "conflict",
+        Err(OperationError::Frozen(_)) => "frozen",
+        Err(OperationError::NoQuorum(_)) => "no quorum",
+        Err(OperationError::Busy) => "busy",
     }
 }
 

@@ -7,12 +7,12 @@ use baton_mesh::trust::certificate::ServerRights;
 use baton_mesh::trust::credential::Scope;
 use baton_mesh::trust::key::SecretKey;
 use baton_protocol::node::Operation;
-use baton_protocol::node::settings::OpenRevision;
-use baton_rollout::fleet::settings::edit::Edit;
-use baton_rollout::fleet::settings::keys::Secret;
-use baton_rollout::fleet::settings::lines::Lines;
-use baton_rollout::fleet::settings::newcomers::{Parity, ParityReport};
-use baton_rollout::fleet::settings::revision::Activation;
+use baton_protocol::node::settings::DecryptedRevision;
+use baton_rollout::cluster::settings::consistency::{Consistency, ConsistencyReport};
+use baton_rollout::cluster::settings::edit::SettingsEdit;
+use baton_rollout::cluster::settings::keys::Secret;
+use baton_rollout::cluster::settings::revision::SettingsActivation;
+use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
@@ -28,14 +28,16 @@ const FATAL: &str = "fatal";
 const WITHOUT_RIGHT: Host = 1;
 
 /// Returns whether a service cannot start with these settings.
-pub(crate) fn is_fatal(revision: &OpenRevision) -> bool {
+pub(crate) fn is_fatal(revision: &DecryptedRevision) -> bool {
     revision.variables.values().any(|value| value.as_ref().is_none_or(|it| it.0 == FATAL))
 }
 
 /// Returns whether the group has a fatal value, in force or pending.
 pub(crate) fn has_fatal_value(world: &World) -> bool {
-    let (fleet, name) = (world.judge.newest(), group());
-    let Some((vault, it)) = fleet.vault(&name).zip(fleet.groups().get(&name)) else { return false };
+    let (cluster, name) = (world.judge.newest(), group());
+    let Some((vault, it)) = cluster.vault(&name).zip(cluster.groups().get(&name)) else {
+        return false;
+    };
     let values = vault.open(
         it.settings.keys(),
         &it.settings.revision(it.settings.newest),
@@ -49,14 +51,14 @@ fn change(
     world: &mut World,
     (delay, host): (Duration, Host),
     value: String,
-    activation: Activation,
+    activation: SettingsActivation,
 ) {
     let variables = [(NAME.to_owned(), Some(Secret(value)))].into();
-    let edit = Edit {
+    let edit = SettingsEdit {
         group: group(),
         vars: BTreeMap::new(),
         variables,
-        reach: None,
+        scope: None,
         activation,
         person: "ann".to_owned(),
     };
@@ -96,11 +98,12 @@ impl Director {
     pub(super) fn set_first_secret(&self, world: &mut World) {
         for host in [WITHOUT_RIGHT, 0].into_iter().filter(|_| self.options.settings) {
             let value = good_value(world);
-            change(world, (Duration::ZERO, host), value, Activation::Now);
-            let lines =
-                Lines([("site/own.conf".to_owned(), Secret("deny all;".to_owned()))].into());
+            change(world, (Duration::ZERO, host), value, SettingsActivation::Now);
+            let lines = ConfigSnippets(
+                [("site/own.conf".to_owned(), Secret("deny all;".to_owned()))].into(),
+            );
             let key = SecretKey::from_seed(secret(&mut world.rng));
-            if let Ok(order) = world.judge.newest().seal_lines(
+            if let Ok(order) = world.judge.newest().seal_snippets(
                 &group(),
                 &lines,
                 (&key, world.hosts[host].config.node),
@@ -110,7 +113,7 @@ impl Director {
                     Duration::ZERO,
                     Event::Operate {
                         host,
-                        operation: Box::new(Operation::SetLines(order)),
+                        operation: Box::new(Operation::SetSnippets(order)),
                         tries: 0,
                     },
                 );
@@ -123,9 +126,9 @@ impl Director {
         for _ in 0..if self.options.settings { 3 } else { 0 } {
             let (delay, host) = (world.within(Duration::from_secs(150)), self.anybody(world));
             let (value, activation) = match world.rng.below(4) {
-                0 => (good_value(world), Activation::Deferred),
-                1 => (FATAL.to_owned(), Activation::Now),
-                _ => (good_value(world), Activation::Now),
+                0 => (good_value(world), SettingsActivation::Deferred),
+                1 => (FATAL.to_owned(), SettingsActivation::Now),
+                _ => (good_value(world), SettingsActivation::Now),
             };
             self.plan.last = self.plan.last.max(world.now.after(delay + Duration::from_secs(5)));
             change(world, (delay, host), value, activation);
@@ -137,7 +140,7 @@ impl Director {
         if self.options.settings {
             let value = good_value(world);
             self.plan.last = self.plan.last.max(world.now.after(delay + Duration::from_secs(5)));
-            change(world, (delay, 0), value, Activation::Now);
+            change(world, (delay, 0), value, SettingsActivation::Now);
         }
     }
 
@@ -146,32 +149,32 @@ impl Director {
         if !self.options.settings {
             return;
         }
-        let fleet = world.judge.newest();
-        let Some(present) = fleet.groups().get(&group()).filter(|it| !it.rollouts.is_empty())
+        let cluster = world.judge.newest();
+        let Some(present) = cluster.groups().get(&group()).filter(|it| !it.rollouts.is_empty())
         else {
             return;
         };
-        let strangers = fleet.members().iter().filter(|(node, it)| {
+        let strangers = cluster.members().iter().filter(|(node, it)| {
             present.members.contains_key(node) && !it.is_admitted_to(&group())
         });
         let strangers = Vec::from_iter(strangers.map(|(node, it)| (*node, it.name.clone())));
-        let may_correct = present.active().is_none() || fleet.awaits_correction(present);
-        let is_stuck =
-            fleet.permits().values().any(|it| it.failure().is_some()) && present.active().is_none();
+        let may_correct = present.active().is_none() || cluster.awaits_fix(present);
+        let is_stuck = cluster.permits().values().any(|it| it.failure().is_some())
+            && present.active().is_none();
         let lines = present.settings.lines.as_ref().map(|lines| lines.key);
         let nodes = world.hosts.iter().map(|machine| machine.config.node).enumerate();
-        for (own, node) in
-            Vec::from_iter(nodes.filter(|(_, node)| fleet.lack(present, *node).is_some()))
-        {
+        for (own, node) in Vec::from_iter(
+            nodes.filter(|(_, node)| cluster.inconsistency(present, *node).is_some()),
+        ) {
             world.judge.prepared.insert(node);
             let (host, parity) = if own % 2 == 0 {
-                (own, Parity::Equal)
+                (own, Consistency::Equal)
             } else {
-                (self.anybody(world), Parity::Waived)
+                (self.anybody(world), Consistency::Waived)
             };
             let report =
-                ParityReport { group: group(), node, lines, parity, person: "ann".to_owned() };
-            ask(world, host, Operation::ReportParity(report));
+                ConsistencyReport { group: group(), node, lines, parity, person: "ann".to_owned() };
+            ask(world, host, Operation::ReportConsistency(report));
         }
         for (id, node) in strangers {
             world.judge.admitted.insert(id);
@@ -184,9 +187,9 @@ impl Director {
         if may_correct && has_fatal_value(world) {
             let (value, host) = (good_value(world), self.anybody(world));
             let activation = if is_stuck || world.rng.chance(3, 4) {
-                Activation::Now
+                SettingsActivation::Now
             } else {
-                Activation::Deferred
+                SettingsActivation::Deferred
             };
             change(world, (Duration::ZERO, host), value, activation);
         }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use baton_base::level::Level;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::canary::Weight;
-use baton_rollout::fleet::group::Standing;
-use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::canary::Weight;
+use baton_rollout::cluster::group::MemberState;
+use baton_rollout::cluster::rollout::RolloutPhase;
 
 use crate::engine::event::Host;
 use crate::engine::world::World;
@@ -21,8 +21,8 @@ impl Director {
     /// Returns why the mesh has not settled. After the last rollout, no permit may stay open, every node must have the
     /// whole log, and every server must count and serve the right release.
     pub(crate) fn unsettled(&self, world: &World) -> Option<String> {
-        let fleet = world.judge.newest();
-        if let Some(permit) = fleet.permits().values().next() {
+        let cluster = world.judge.newest();
+        if let Some(permit) = cluster.permits().values().next() {
             return Some(format!("a permit is open: {permit:?}"));
         }
         if crate::invariants::dead_balancer::stays_off(world) {
@@ -33,10 +33,10 @@ impl Director {
         {
             return Some(reason);
         }
-        let last = fleet.groups().get(&group()).and_then(|group| group.rollouts.last());
+        let last = cluster.groups().get(&group()).and_then(|group| group.rollouts.last());
         let ended = last.map(|rollout| &rollout.phase);
         let even = matches!(ended, Some(RolloutPhase::Done | RolloutPhase::RolledBack { .. }));
-        if let Some(request) = fleet.waiting().values().next() {
+        if let Some(request) = cluster.waiting_maintenance().values().next() {
             return Some(format!("a server waits for maintenance: {request:?}"));
         }
         let leader = world.leader().filter(|_| self.shape.job_timeout.is_some());
@@ -44,12 +44,15 @@ impl Director {
             return Some(backlog);
         }
         (0..).zip(&world.hosts).filter(|(_, machine)| !machine.lost).find_map(|(host, machine)| {
-            let applied = machine.daemon.as_ref().map(|daemon| daemon.fleet().applied());
-            if applied != Some(fleet.applied()) {
-                return Some(format!("host {host} is at entry {applied:?} of {}", fleet.applied()));
+            let applied = machine.daemon.as_ref().map(|daemon| daemon.cluster().applied());
+            if applied != Some(cluster.applied()) {
+                return Some(format!(
+                    "host {host} is at entry {applied:?} of {}",
+                    cluster.applied()
+                ));
             }
-            let same = even && (fleet.level() >= Level::FOURTH || !self.returned.contains(&host));
-            if self.shape.is_witness(host) { None } else { unserved(fleet, host, machine, same) }
+            let same = even && (cluster.level() >= Level::FOURTH || !self.returned.contains(&host));
+            if self.shape.is_witness(host) { None } else { unserved(cluster, host, machine, same) }
         })
     }
 
@@ -87,9 +90,9 @@ impl Director {
 }
 
 /// Counts the rollouts that the log still has, by how they ended.
-pub(crate) fn ends(fleet: &Fleet) -> BTreeMap<&'static str, u64> {
+pub(crate) fn ends(cluster: &ClusterState) -> BTreeMap<&'static str, u64> {
     let mut ends = BTreeMap::new();
-    for rollout in fleet.groups().values().flat_map(|group| &group.rollouts) {
+    for rollout in cluster.groups().values().flat_map(|group| &group.rollouts) {
         count(&mut ends, End::of(&rollout.phase).name());
     }
     ends
@@ -97,10 +100,15 @@ pub(crate) fn ends(fleet: &Fleet) -> BTreeMap<&'static str, u64> {
 
 /// Returns why a server does not serve the right release: the one that the log has for it and, if `same`, the one of
 /// the group.
-fn unserved(fleet: &Fleet, host: Host, machine: &SimulatedHost, same: bool) -> Option<String> {
-    let group = fleet.groups().get(&group())?;
+fn unserved(
+    cluster: &ClusterState,
+    host: Host,
+    machine: &SimulatedHost,
+    same: bool,
+) -> Option<String> {
+    let group = cluster.groups().get(&group())?;
     let member =
-        group.members.get(&machine.config.node).filter(|it| it.standing == Standing::Counted);
+        group.members.get(&machine.config.node).filter(|it| it.standing == MemberState::Counted);
     let Some(member) = member else {
         let standing = group.members.get(&machine.config.node).map(|it| it.standing);
         return Some(format!("host {host} is a server and {standing:?} in its group"));
@@ -112,7 +120,7 @@ fn unserved(fleet: &Fleet, host: Host, machine: &SimulatedHost, same: bool) -> O
         return Some(format!("host {host} still has a second instance, of {release:?}"));
     }
     if let Some(reason) =
-        crate::invariants::settings::lagging(fleet, host, machine).filter(|_| same)
+        crate::invariants::settings::lagging(cluster, host, machine).filter(|_| same)
     {
         return Some(reason);
     }

@@ -7,7 +7,7 @@ use baton_base::limits::LOG_TAIL_ENTRIES;
 use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use baton_mesh::swarm::AnnounceTiming;
-use baton_rollout::fleet::policy::{Cap, PolicyChange, Strategy};
+use baton_rollout::cluster::policy::{Cap, PolicyChange, RolloutStrategy};
 use baton_rollout::slot::SideBySide;
 
 use crate::engine::event::Host;
@@ -167,7 +167,7 @@ impl Shape {
             ..Load::default()
         });
         if rng.chance(1, 2) {
-            self.policy.strategy = Some(Strategy::Canary);
+            self.policy.strategy = Some(RolloutStrategy::Canary);
             self.policy.stages = Some(vec![2, 4, 25, 100]);
             self.policy.soak = Some(Duration::from_millis(1 + 2000 * rng.below(3)));
             self.policy.gates = rng.chance(1, 2).then(|| vec![gate()]);
@@ -204,7 +204,7 @@ impl Shape {
             return;
         }
         self.side_by_side = vec![by_port; self.hosts];
-        self.policy.strategy = Some(Strategy::BlueGreen);
+        self.policy.strategy = Some(RolloutStrategy::BlueGreen);
         self.policy.stages = None;
         self.policy.soak = Some(Duration::from_secs(10 * (seed % 3)));
         self.policy.keep = Some(Duration::from_secs(20 * rng.below(4)));

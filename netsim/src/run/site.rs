@@ -5,10 +5,10 @@ use core::time::Duration;
 use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::command::{Direction, Order};
-use baton_rollout::fleet::policy::PolicyChange;
-use baton_rollout::fleet::rollout::RolloutPhase;
-use baton_spec::task::{TaskTime, TaskTitle};
+use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
+use baton_rollout::cluster::policy::PolicyChange;
+use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_spec::task::{TaskSummary, TaskTime};
 
 use crate::engine::world::World;
 use crate::host::store::ReleaseBehavior;
@@ -64,7 +64,7 @@ impl Director {
                         }
                     }
                     (RolloutPhase::Paused { .. }, _) => {
-                        Operation::Steer { group, order: Order::Resume, person }
+                        Operation::Steer { group, order: RolloutOperation::Resume, person }
                     }
                     _ => return,
                 }
@@ -78,7 +78,7 @@ impl Director {
                 Operation::Deploy {
                     group,
                     release,
-                    direction: Direction::Forward,
+                    direction: RolloutDirection::Forward,
                     after: None,
                     person,
                     skips_guard: false,
@@ -97,7 +97,7 @@ impl Director {
     /// Seeds the next release of the site, and returns the request that registers it. One in three has a task for each server.
     fn make_site(&mut self, world: &mut World, host: usize, is_bad: bool) -> Operation {
         self.owners.sequence += 1;
-        let task = TaskTitle { name: name("migrate"), when: TaskTime::Before, each_server: true };
+        let task = TaskSummary { name: name("migrate"), when: TaskTime::Before, each_server: true };
         let tasks = world.rng.chance(1, 3).then_some(task).into_iter().collect();
         let behavior = if is_bad { ReleaseBehavior::NeverReady } else { ReleaseBehavior::Good };
         let made = world.mesh.site_release(self.owners.sequence, behavior, tasks);

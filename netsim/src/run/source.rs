@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use baton_base::id::RolloutId;
 use baton_base::time::Instant;
-use baton_rollout::follow::{PastRollout, Phase, Target};
+use baton_rollout::follow::{FollowTarget, PastPhase, RolloutSummary};
 use serde::Deserialize;
 
 use crate::engine::world::World;
@@ -64,8 +64,8 @@ impl Source {
         self.pushes.iter().rev().find(|(_, push)| is_pushed(push)).map(|(commit, _)| commit)
     }
 
-    pub(crate) fn latest(&self, now: Instant) -> Option<Target> {
-        self.head(now, Duration::ZERO).cloned().map(|commit| Target::Push { commit })
+    pub(crate) fn latest(&self, now: Instant) -> Option<FollowTarget> {
+        self.head(now, Duration::ZERO).cloned().map(|commit| FollowTarget::Push { commit })
     }
 
     /// Records that a fault or a rollout may keep the followers from deploying.
@@ -78,12 +78,12 @@ impl Source {
     }
 
     /// Returns the last rollout of the group that goes first.
-    pub(crate) fn past_of_first(&self, now: Instant) -> Vec<PastRollout> {
-        let done = |commit: &String| PastRollout {
+    pub(crate) fn past_of_first(&self, now: Instant) -> Vec<RolloutSummary> {
+        let done = |commit: &String| RolloutSummary {
             id: RolloutId::default(),
             version: commit.clone(),
             commit: Some(commit.clone()),
-            phase: Phase::Done,
+            phase: PastPhase::Done,
             reason: None,
         };
         self.head(now, self.after).map(done).into_iter().collect()

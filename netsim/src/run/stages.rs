@@ -9,10 +9,10 @@ use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use baton_protocol::node::Operation;
 use baton_release::header::ReadHeader as _;
-use baton_rollout::fleet::command::Order;
-use baton_rollout::fleet::policy::Strategy;
-use baton_rollout::fleet::rollout::RolloutPhase;
-use baton_spec::task::{TaskTime, TaskTitle};
+use baton_rollout::cluster::command::RolloutOperation;
+use baton_rollout::cluster::policy::RolloutStrategy;
+use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_spec::task::{TaskSummary, TaskTime};
 
 use crate::engine::event::{Event, Host};
 use crate::engine::world::World;
@@ -95,17 +95,17 @@ fn leaderless(world: &World) -> String {
         world.hosts.iter().enumerate().filter_map(|(host, it)| Some((host, it.daemon.as_ref()?)));
     let alone = daemons.filter(|(_, daemon)| daemon.leader().is_none()).map(|(host, daemon)| {
         let voter = daemon.voter().map(|it| (it.id(), it.role(), it.membership().clone()));
-        format!("host {host} at {:?}, voter {voter:?}; ", daemon.fleet().applied())
+        format!("host {host} at {:?}, voter {voter:?}; ", daemon.cluster().applied())
     });
     alone.collect()
 }
 
 /// Draws the tasks of a release. One in three releases has any.
-fn tasks(rng: &mut Rng) -> Vec<TaskTitle> {
+fn tasks(rng: &mut Rng) -> Vec<TaskSummary> {
     let all = [("migrate", TaskTime::Before), ("clean", TaskTime::After)];
     let has_any = rng.chance(1, 3);
     let drawn = all.into_iter().filter(|_| has_any && rng.chance(3, 4));
-    drawn.map(|(title, when)| TaskTitle { name: name(title), when, each_server: false }).collect()
+    drawn.map(|(title, when)| TaskSummary { name: name(title), when, each_server: false }).collect()
 }
 
 impl Director {
@@ -194,17 +194,17 @@ impl Director {
         if world.now.since(self.plan.last.max(self.since)) <= within {
             return;
         }
-        let fleet = world.judge.newest();
-        let group = fleet.groups().get(&group());
+        let cluster = world.judge.newest();
+        let group = cluster.groups().get(&group());
         let text = format!(
             "progress: {:?} is not over after {within:?}: {} members, {} in the group, {} counted, {} \
              voters, permits {:?}, rollout {:?}, without a leader: {}",
             self.stage,
-            fleet.members().len(),
+            cluster.members().len(),
             group.map_or(0, |it| it.members.len()),
             group.map_or(0, |it| it.counted().count()),
-            fleet.voters().voters.len(),
-            fleet.permits().values().collect::<Vec<_>>(),
+            cluster.voters().voters.len(),
+            cluster.permits().values().collect::<Vec<_>>(),
             group.and_then(|it| it.rollouts.last()),
             leaderless(world),
         );
@@ -224,12 +224,12 @@ impl Director {
 
     fn joining(&mut self, world: &mut World) {
         self.overdue(world, JOIN_WITHIN);
-        let fleet = world.judge.newest();
-        let in_group = fleet.groups().get(&group()).map_or(0, |it| it.members.len());
+        let cluster = world.judge.newest();
+        let in_group = cluster.groups().get(&group()).map_or(0, |it| it.members.len());
         let wanted = if self.shape.hosts >= 7 { 5 } else { 3.min(self.shape.hosts) };
-        let voters = fleet.voters();
+        let voters = cluster.voters();
         let settled = voters.voters.len() >= wanted && !voters.is_joint();
-        let all = fleet.members().len() >= self.shape.hosts && in_group >= self.shape.servers();
+        let all = cluster.members().len() >= self.shape.hosts && in_group >= self.shape.servers();
         if !all || !settled {
             return;
         }
@@ -251,7 +251,8 @@ impl Director {
     fn restart_first(&mut self, world: &mut World) {
         let at = Duration::from_secs(3) + world.within(Duration::from_secs(14));
         let (host, group, person) = (self.anybody(world), group(), "ann".to_owned());
-        let operation = Box::new(Operation::Steer { group, order: Order::Abort, person });
+        let operation =
+            Box::new(Operation::Steer { group, order: RolloutOperation::Abort, person });
         world.after(at, Event::Operate { host, operation, tries: 0 });
         let release = self.deploy(world, ReleaseBehavior::Good);
         let at = at + world.within(Duration::from_secs(2));
@@ -293,8 +294,8 @@ impl Director {
     fn first(&mut self, world: &mut World) {
         self.overdue(world, self.rollouts_within(world, 1));
         let wanted = self.releases.last().copied();
-        let fleet = world.judge.newest();
-        let Some(group) = fleet.groups().get(&group()) else { return };
+        let cluster = world.judge.newest();
+        let Some(group) = cluster.groups().get(&group()) else { return };
         let done = group.rollouts.last().is_some_and(|it| it.phase == RolloutPhase::Done)
             && group.stable == wanted;
         if !done {
@@ -338,7 +339,7 @@ impl Director {
             let deploys = self.releases.iter().map(|release| Fault::Deploy { release: *release });
             let deploys: Vec<_> = deploys.collect();
             self.plan.rollout(world, &deploys);
-            if self.shape.policy.strategy == Some(Strategy::BlueGreen) {
+            if self.shape.policy.strategy == Some(RolloutStrategy::BlueGreen) {
                 self.plan.switches(world);
             }
             self.trouble_users(world);

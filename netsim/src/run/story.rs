@@ -7,8 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use baton_base::level::Level;
-use baton_rollout::fleet::policy::{Cap, PolicyChange, Strategy};
-use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::cluster::policy::{Cap, PolicyChange, RolloutStrategy};
+use baton_rollout::cluster::rollout::RolloutPhase;
 use baton_rollout::slot::SideBySide;
 use baton_spec::service::OnTimeout;
 use serde::Deserialize;
@@ -259,7 +259,7 @@ impl Story {
         let cap = Cap { count: Some(self.cap), ..Cap::default() };
         let watch_ms = Some(self.watch.as_millis() as u64).filter(|it| *it > 0);
         let absent_after_ms = Some(self.absent_after.as_millis() as u64).filter(|it| *it > 0);
-        let strategy = self.blue_green.then_some(Strategy::BlueGreen);
+        let strategy = self.blue_green.then_some(RolloutStrategy::BlueGreen);
         let keep = self.blue_green.then_some(Duration::ZERO);
         let (witness, mut policy) = (
             self.witness,

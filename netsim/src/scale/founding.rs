@@ -12,10 +12,12 @@ use baton_mesh::consensus::{self, Voter};
 use baton_protocol::node::NodeConfig;
 use baton_protocol::state::ReplicatedState;
 use baton_rollout::agent::journal::Journal;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::{Candidate, Command, Decision, Direction, NewRollout, Verdict};
-use baton_rollout::fleet::group::Ports;
-use baton_rollout::fleet::signed_command::{LogCommand, SignedCommand};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::{
+    ClusterCommand, Decision, JoinCandidate, NewRollout, RolloutDirection, RolloutVerdict,
+};
+use baton_rollout::cluster::group::Ports;
+use baton_rollout::cluster::signed_command::{LogCommand, SignedCommand};
 
 use crate::host::store::Made;
 use crate::run::mesh::{EPOCH, group, mesh_name};
@@ -27,7 +29,7 @@ const FOUNDER: VoterId = VoterId(1);
 struct Scribe {
     voter: Voter,
     disk: BTreeMap<DiskKey, DiskValue>,
-    fleet: Fleet,
+    cluster: ClusterState,
     now: Instant,
     failed: Option<String>,
 }
@@ -51,55 +53,60 @@ pub(crate) fn found(
 ) -> Result<Founded, String> {
     let mut scribe = Scribe::begin(&configs[0])?;
     for config in &configs[1..] {
-        scribe.say(&configs[0], Command::Admit(candidate(config)))?;
+        scribe.say(&configs[0], ClusterCommand::Admit(candidate(config)))?;
     }
     let (founder, person) = (&configs[0], String::new());
     for config in configs {
         let (group, incarnation) = (group(), config.first_incarnation());
         let ports = Ports::default();
-        scribe.say(config, Command::JoinGroup { group, ports, incarnation })?;
+        scribe.say(config, ClusterCommand::JoinGroup { group, ports, incarnation })?;
     }
     let change = shape.policy.clone();
-    scribe.say(founder, Command::SetGroup { group: group(), change, person: person.clone() })?;
-    scribe.say(founder, Command::Register { header: first.signed.clone() })?;
+    scribe.say(
+        founder,
+        ClusterCommand::SetGroup { group: group(), change, person: person.clone() },
+    )?;
+    scribe.say(founder, ClusterCommand::Register { header: first.signed.clone() })?;
     let (release, expected) = (first.signed.id(), scribe.generation());
     let new = NewRollout {
         group: group(),
         release,
         expected,
-        direction: Direction::Forward,
+        direction: RolloutDirection::Forward,
         person,
         skips_guard: false,
         allow_downtime: false,
     };
-    let rollout = RolloutId(scribe.say(founder, Command::CreateRollout(new))?);
+    let rollout = RolloutId(scribe.say(founder, ClusterCommand::CreateRollout(new))?);
     for config in configs {
         let (group, incarnation) = (group(), config.first_incarnation());
-        scribe
-            .say(config, Command::Enroll { group, release, rollout: Some(rollout), incarnation })?;
+        scribe.say(
+            config,
+            ClusterCommand::Enroll { group, release, rollout: Some(rollout), incarnation },
+        )?;
     }
     let decision = Decision {
         rollout,
         expected: scribe.generation(),
-        verdict: Some(Verdict::Done),
-        judged_at: scribe.fleet.applied(),
+        verdict: Some(RolloutVerdict::Done),
+        judged_at: scribe.cluster.applied(),
         unavailable: BTreeMap::new(),
         found_on_target: BTreeSet::new(),
         grants: BTreeMap::new(),
         task: None,
         findings: Default::default(),
     };
-    scribe.say(founder, Command::Decide(decision))?;
+    scribe.say(founder, ClusterCommand::Decide(decision))?;
     let journal = Journal { installed: Some(release), ..Journal::default() };
     Ok(Founded {
-        state: Arc::new(scribe.fleet.into()),
+        state: Arc::new(scribe.cluster.into()),
         founder: scribe.disk,
         journal: codec::encode(&journal).into(),
     })
 }
 
-fn candidate(config: &NodeConfig) -> Candidate {
-    Candidate {
+fn candidate(config: &NodeConfig) -> JoinCandidate {
+    JoinCandidate {
         certificate: config.certificate.clone(),
         name: config.name.clone(),
         zone: config.zone.clone(),
@@ -108,14 +115,14 @@ fn candidate(config: &NodeConfig) -> Candidate {
     }
 }
 
-fn signed(by: &NodeConfig, after: LogIndex, command: Command) -> Vec<u8> {
+fn signed(by: &NodeConfig, after: LogIndex, command: ClusterCommand) -> Vec<u8> {
     let signed = SignedCommand::sign(by.author(), 0, after, command);
     codec::encode(&LogCommand { signed, at: UnixTime(EPOCH), refusal: None })
 }
 
 impl Scribe {
     fn begin(founder: &NodeConfig) -> Result<Self, String> {
-        let command = Command::Found {
+        let command = ClusterCommand::Found {
             mesh: founder.mesh,
             name: mesh_name(),
             founder: candidate(founder),
@@ -125,10 +132,10 @@ impl Scribe {
         let command = Some(signed(founder, LogIndex(0), command));
         let voter = Voter::bootstrap(settings, FOUNDER, founder.node, Instant::ZERO, command);
         let voter = voter.map_err(|error| error.to_string())?;
-        let (disk, fleet) = (BTreeMap::new(), Fleet::default());
-        let mut scribe = Self { voter, disk, fleet, now: Instant::ZERO, failed: None };
+        let (disk, cluster) = (BTreeMap::new(), ClusterState::default());
+        let mut scribe = Self { voter, disk, cluster, now: Instant::ZERO, failed: None };
         scribe.settle();
-        while scribe.fleet.mesh().is_none() && scribe.failed.is_none() {
+        while scribe.cluster.mesh().is_none() && scribe.failed.is_none() {
             scribe.wait();
         }
         Ok(scribe)
@@ -147,12 +154,12 @@ impl Scribe {
             match output {
                 consensus::Output::Persist(batch) => self.persist(batch),
                 consensus::Output::Committed { index, entry, .. } => {
-                    if let Err(refusal) = self.fleet.apply(index, &entry).outcome {
+                    if let Err(refusal) = self.cluster.apply(index, &entry).outcome {
                         self.failed.get_or_insert(refusal.to_string());
                     }
                 }
-                consensus::Output::CreateSnapshot { at } if at == self.fleet.applied() => {
-                    let data = codec::encode(&self.fleet);
+                consensus::Output::CreateSnapshot { at } if at == self.cluster.applied() => {
+                    let data = codec::encode(&self.cluster);
                     let input = consensus::Input::SnapshotReady { index: at, data };
                     self.voter.handle(self.now, input);
                 }
@@ -172,20 +179,20 @@ impl Scribe {
     }
 
     fn generation(&self) -> baton_base::id::Generation {
-        self.fleet.groups().get(&group()).map(|it| it.generation).unwrap_or_default()
+        self.cluster.groups().get(&group()).map(|it| it.generation).unwrap_or_default()
     }
 
     /// Commits a command, and returns its log index.
-    fn say(&mut self, by: &NodeConfig, command: Command) -> Result<LogIndex, String> {
-        let before = self.fleet.applied();
+    fn say(&mut self, by: &NodeConfig, command: ClusterCommand) -> Result<LogIndex, String> {
+        let before = self.cluster.applied();
         let command = signed(by, before, command);
         self.voter.handle(self.now, consensus::Input::Propose { handle: 0, command });
         self.settle();
-        while self.fleet.applied() == before && self.failed.is_none() {
+        while self.cluster.applied() == before && self.failed.is_none() {
             self.wait();
         }
         match &self.failed {
-            None => Ok(self.fleet.applied()),
+            None => Ok(self.cluster.applied()),
             Some(refusal) => Err(refusal.clone()),
         }
     }

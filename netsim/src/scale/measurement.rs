@@ -12,9 +12,9 @@ use baton_base::rng::Rng;
 use baton_base::time::Instant;
 use baton_mesh::swarm::AnnounceTiming;
 use baton_protocol::node::{Node, Operation};
-use baton_rollout::coordinator::voters::wanted;
-use baton_rollout::fleet::policy::Cap;
-use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::cluster::policy::Cap;
+use baton_rollout::cluster::rollout::RolloutPhase;
+use baton_rollout::coordinator::voters::desired_voter_count;
 use serde::Serialize;
 
 use crate::engine::event::{Event, Host};
@@ -264,15 +264,15 @@ impl<'a> Run<'a> {
     /// Returns whether all services are available by the leader's evidence, and all voters appointed.
     fn is_ready(&self) -> bool {
         let Some(daemon) = self.daemon() else { return false };
-        let (fleet, Some(coordinator)) = (daemon.fleet(), daemon.coordinator()) else {
+        let (cluster, Some(coordinator)) = (daemon.cluster(), daemon.coordinator()) else {
             return false;
         };
-        let Some(all) = fleet.groups().get(&group()) else { return false };
+        let Some(all) = cluster.groups().get(&group()) else { return false };
         let now = self.world.hosts[self.leader].local(self.world.now);
-        let voters = fleet.voters();
-        voters.voters.len() >= wanted(fleet.members().len())
+        let voters = cluster.voters();
+        voters.voters.len() >= desired_voter_count(cluster.members().len())
             && !voters.is_joint()
-            && coordinator.evidence().unavailable(now, fleet, &group(), all).is_empty()
+            && coordinator.reports().unavailable(now, cluster, &group(), all).is_empty()
     }
 
     fn is_everywhere(&self) -> bool {
@@ -282,7 +282,7 @@ impl<'a> Run<'a> {
     fn is_done(&self) -> bool {
         let rollouts = self
             .daemon()
-            .and_then(|daemon| daemon.fleet().groups().get(&group()))
+            .and_then(|daemon| daemon.cluster().groups().get(&group()))
             .map(|it| &it.rollouts);
         let last = rollouts.and_then(|rollouts| rollouts.last());
         last.is_some_and(|it| it.release == self.release && it.phase == RolloutPhase::Done)
@@ -325,8 +325,8 @@ impl<'a> Run<'a> {
             |run: &Self| run.is_done() || run.ends_at.is_some_and(|at| run.world.now >= at);
         let took = self.until("the rollout is measured", is_over)?.as_secs_f64();
         let is_done = self.is_done();
-        let fleet = self.daemon().map(|daemon| daemon.fleet().clone()).unwrap_or_default();
-        let limit = fleet.groups().get(&group()).map(|group| group.limit(fleet.level()));
+        let cluster = self.daemon().map(|daemon| daemon.cluster().clone()).unwrap_or_default();
+        let limit = cluster.groups().get(&group()).map(|group| group.limit(cluster.level()));
         let cap = limit.and_then(Result::ok).unwrap_or_default().max(1);
         let Talk { sent, heard } = self.world.meter.of_host(self.leader);
         let all = self.world.meter.sent_by_all() + self.world.meter.heard_by_all();

@@ -45,7 +45,7 @@ impl BuildMessage {
     }
 }
 
-/// Body of a [`BuildCall`](baton_rollout::fleet::build_call::BuildCall). Each can be repeated.
+/// Body of a [`BuildCall`](baton_rollout::cluster::build_request::SignedBuildRequest). Each can be repeated.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Step {
     /// Asks which of these chunks are missing.

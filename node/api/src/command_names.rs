@@ -31,13 +31,13 @@ pub fn with_todays_names(text: impl ToString) -> String {
 
 #[cfg(test)]
 mod tests {
-    use baton_rollout::fleet::event::Refusal;
+    use baton_rollout::cluster::event::CommandRejection;
 
     use super::*;
 
     #[test]
     fn a_refusal_advises_commands_that_the_help_lists() {
-        let text = with_todays_names(Refusal::NoOperator("--group web".to_owned()));
+        let text = with_todays_names(CommandRejection::NoOperator("--group web".to_owned()));
         assert!(
             text.contains("(baton key new NAME --group web) and store it here (baton key use)"),
             "{text}"

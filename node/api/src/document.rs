@@ -1,6 +1,6 @@
 //! Request and answer about the document of a group.
 
-use baton_rollout::fleet::document::Document;
+use baton_rollout::cluster::document::GroupDocument;
 use serde::{Deserialize, Serialize};
 
 use crate::settings::SettingsView;
@@ -14,7 +14,7 @@ pub struct DocumentView {
     /// Number by which a request names this document.
     pub generation: u64,
     /// Settings of the group.
-    pub document: Document,
+    pub document: GroupDocument,
 }
 
 /// Request to replace the document of a group. It prepares no server, and restarts none.
@@ -22,7 +22,7 @@ pub struct DocumentView {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct DocumentRequest {
     /// New settings.
-    pub document: Document,
+    pub document: GroupDocument,
     /// Generation that they replace. Another one is a conflict.
     pub replaces: u64,
     /// Whether the answer only names the effect.
@@ -37,7 +37,7 @@ pub struct DocumentRequest {
 
 impl DocumentRequest {
     /// Returns the request for a dry run, by the person who runs this command.
-    pub fn preview(document: Document, replaces: u64) -> Self {
+    pub fn preview(document: GroupDocument, replaces: u64) -> Self {
         Self {
             document,
             replaces,
@@ -50,12 +50,12 @@ impl DocumentRequest {
 
 impl SettingsView {
     /// Returns the settings for which a server is prepared.
-    pub fn for_preparation(document: &Document) -> Self {
+    pub fn for_preparation(document: &GroupDocument) -> Self {
         Self {
             port: document.port,
             kind: document.kind,
             domains: document.served_domains(),
-            behind: document.outer_balancer(),
+            behind: document.external_balancer(),
             site: Some(document.site.clone()),
             ..Self::default()
         }

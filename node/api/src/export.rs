@@ -49,15 +49,15 @@ pub struct Index {
 impl Export {
     /// Returns the mesh as this node has it.
     pub fn of(this: &Node, now: Instant) -> Self {
-        let (fleet, state) = (this.fleet(), codec::encode(this.fleet()));
-        let kept = fleet.groups().values().flat_map(|group| group.kept());
+        let (cluster, state) = (this.cluster(), codec::encode(this.cluster()));
+        let kept = cluster.groups().values().flat_map(|group| group.retained_releases());
         let index = Index {
             archive_version: VERSION,
             exported_at: since_1970().as_secs(),
             state_blake3: blake3::hash(&state).to_string(),
             nodes: view::nodes(this),
             groups: view::groups(this, now),
-            history: fleet
+            history: cluster
                 .groups()
                 .keys()
                 .filter_map(|name| view::past_rollouts(this, name))

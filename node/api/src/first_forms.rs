@@ -1,7 +1,7 @@
 //! Requests as programs for commit 7cfe56c send them. The description of the API has only the present forms.
 
-use baton_rollout::fleet::command::Direction;
-use baton_rollout::fleet::policy::PolicyChange;
+use baton_rollout::cluster::command::RolloutDirection;
+use baton_rollout::cluster::policy::PolicyChange;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
@@ -9,11 +9,11 @@ use serde_json::{Map, Value};
 use super::request::GroupRequest;
 
 /// Reads a direction, or the value of the field `back`.
-pub(super) fn direction<'de, D: Deserializer<'de>>(from: D) -> Result<Direction, D::Error> {
+pub(super) fn direction<'de, D: Deserializer<'de>>(from: D) -> Result<RolloutDirection, D::Error> {
     match Value::deserialize(from)? {
-        Value::Bool(true) => Ok(Direction::Back),
-        Value::Bool(false) => Ok(Direction::Forward),
-        name => Direction::deserialize(name).map_err(D::Error::custom),
+        Value::Bool(true) => Ok(RolloutDirection::Back),
+        Value::Bool(false) => Ok(RolloutDirection::Forward),
+        name => RolloutDirection::deserialize(name).map_err(D::Error::custom),
     }
 }
 
@@ -80,7 +80,9 @@ mod tests {
         assert_eq!(change(settings.clone()).unwrap(), change(json!({"change": settings})).unwrap());
         assert!(change(json!({"change": {}, "stages": [100]})).is_err());
         assert!(change(json!({"stage": [100]})).is_err());
-        for (back, direction) in [(true, Direction::Back), (false, Direction::Forward)] {
+        for (back, direction) in
+            [(true, RolloutDirection::Back), (false, RolloutDirection::Forward)]
+        {
             let body = json!({"group": "web", "release": "v1", "back": back});
             assert_eq!(from_value::<DeployRequest>(body).unwrap().direction, direction);
         }

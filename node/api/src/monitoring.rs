@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use baton_base::time::UnixTime;
-use baton_rollout::monitor::event::Event;
+use baton_rollout::monitor::event::MonitorEvent;
 use serde::{Deserialize, Serialize};
 
 /// Number of an event on one node. Later events have higher ones.
@@ -34,7 +34,7 @@ pub struct NumberedEvent {
     pub id: EventId,
     /// Event.
     #[serde(flatten)]
-    pub event: Event,
+    pub event: MonitorEvent,
 }
 
 /// Result of a test of one destination.

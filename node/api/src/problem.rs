@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use baton_protocol::node::Failure;
+use baton_protocol::node::OperationError;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::{Exit, Failed};
@@ -87,14 +87,14 @@ impl From<QueryRejection> for Problem {
     }
 }
 
-impl From<Failure> for Problem {
-    fn from(failure: Failure) -> Self {
+impl From<OperationError> for Problem {
+    fn from(failure: OperationError) -> Self {
         let kind = match &failure {
-            Failure::Refused(_) => ProblemKind::Refused,
-            Failure::Conflict(_) => ProblemKind::Conflict,
-            Failure::Frozen(_) => ProblemKind::Frozen,
-            Failure::NoQuorum(_) => ProblemKind::NoQuorum,
-            Failure::Busy => ProblemKind::Busy,
+            OperationError::Refused(_) => ProblemKind::Refused,
+            OperationError::Conflict(_) => ProblemKind::Conflict,
+            OperationError::Frozen(_) => ProblemKind::Frozen,
+            OperationError::NoQuorum(_) => ProblemKind::NoQuorum,
+            OperationError::Busy => ProblemKind::Busy,
         };
         Self::new(kind, failure)
     }

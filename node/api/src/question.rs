@@ -3,7 +3,7 @@
 use baton_base::id::{GroupName, RolloutId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::monitor::observer::Silence;
+use baton_rollout::monitor::observer::MemberOutage;
 use serde::{Deserialize, Serialize};
 
 use super::view;
@@ -23,7 +23,7 @@ pub enum Question {
     Maintenance,
     /// Status, together with each [`view::ServerView`].
     Servers,
-    /// Members that do not answer, each as a [`Silence`].
+    /// Members that do not answer, each as a [`MemberOutage`].
     Silent,
 }
 
@@ -31,7 +31,7 @@ impl Question {
     /// Answers another node, if this one leads.
     pub fn answer(self, this: &Node, now: Instant) -> Option<Vec<u8>> {
         let answer = match self {
-            _ if !this.leads() => return None,
+            _ if !this.is_leader() => return None,
             Self::Status => serde_json::to_vec(&view::status(this, now)),
             Self::Rollout(group, id) => serde_json::to_vec(&view::rollout(this, now, &group, id)),
             Self::Maintenance => serde_json::to_vec(&view::maintenance(this, now)),
@@ -50,7 +50,7 @@ impl Question {
     }
 
     /// Answers [`Question::Silent`] if this node leads.
-    pub fn silent(this: &Node, now: Instant) -> Option<Vec<Silence>> {
-        Some(this.coordinator()?.evidence().silent(now, this.fleet()))
+    pub fn silent(this: &Node, now: Instant) -> Option<Vec<MemberOutage>> {
+        Some(this.coordinator()?.reports().unreachable_members(now, this.cluster()))
     }
 }

@@ -3,7 +3,7 @@
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::swarm::Bitmap;
-use baton_rollout::fleet::output_pass::OutputPass;
+use baton_rollout::cluster::log_access::LogAccessPass;
 use serde::{Deserialize, Serialize};
 
 use crate::output::OutputQuery;
@@ -39,7 +39,7 @@ pub struct DraftRequest {
 /// Order to sign.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Draft {
-    /// Encoded [`Statement`](baton_rollout::fleet::signed_command::Statement).
+    /// Encoded [`CommandEnvelope`](baton_rollout::cluster::signed_command::CommandEnvelope).
     pub statement: Vec<u8>,
     /// Header of the release that the order names, as its publisher has signed it.
     pub release: SignedHeader,
@@ -69,5 +69,5 @@ pub struct RemoteOutputRequest {
     /// Lines to read.
     pub query: OutputQuery,
     /// Proof for that server that the key has asked.
-    pub pass: OutputPass,
+    pub pass: LogAccessPass,
 }

@@ -8,9 +8,9 @@ use baton_mesh::trust::credential::SignedCredential;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_release::build::BuildRecord;
 use baton_release::origin::Origin;
-use baton_rollout::fleet::command::{Direction, Order};
-use baton_rollout::fleet::maintenance::{MaintenanceKind, WorkState};
-use baton_rollout::fleet::policy::PolicyChange;
+use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
+use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
+use baton_rollout::cluster::policy::PolicyChange;
 use serde::{Deserialize, Serialize};
 
 use super::first_forms;
@@ -53,7 +53,7 @@ pub struct DeployRequest {
     pub release: String,
     /// Condition under which the group takes the release: `forward`, `once` or `back`.
     #[serde(default, alias = "back", deserialize_with = "first_forms::direction")]
-    pub direction: Direction,
+    pub direction: RolloutDirection,
     /// Id of a rollout, such as `r7`. The request is refused unless that is the group's last rollout. `r0` stands for none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
@@ -160,7 +160,7 @@ pub struct TakeoverRequest {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct OrderRequest {
     /// Order to carry out.
-    pub order: Order,
+    pub order: RolloutOperation,
     /// Person who acts.
     pub person: String,
 }
@@ -183,7 +183,7 @@ pub struct LimitsRequest {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ActionRequest {
     /// Order to carry out.
-    pub order: Order,
+    pub order: RolloutOperation,
     /// State of the rollout, as the offer names it.
     pub state: String,
     /// Person who acts.
@@ -315,7 +315,7 @@ pub struct After {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct SuspensionRequest {
     /// Kind of the suspension.
-    pub kind: baton_rollout::fleet::suspension::SuspensionKind,
+    pub kind: baton_rollout::cluster::suspension::SuspensionKind,
     /// Reason; without one, the suspension ends.
     pub reason: Option<String>,
     /// Person who acts.

@@ -7,8 +7,8 @@ use std::marker::PhantomData;
 use std::path::PathBuf;
 
 use baton_mesh::trust::certificate::NodeCertificate;
-use baton_rollout::fleet::document::preview::Preview;
-use baton_rollout::fleet::signed_command::OutsideOrder;
+use baton_rollout::cluster::document::preview::ChangePreview;
+use baton_rollout::cluster::signed_command::ExternallySignedCommand;
 use hyper::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -173,7 +173,7 @@ routes! {
     "Show the document of a group"
     GET "/v1/groups/{group}/document" document(group) -> DocumentView;
     "Replace the document of a group, or preview that"
-    POST "/v1/groups/{group}/document" replace_document(group) with DocumentRequest -> Preview;
+    POST "/v1/groups/{group}/document" replace_document(group) with DocumentRequest -> ChangePreview;
     "Define a group, or add to its definition"
     POST "/v1/groups/{group}/definition" define_group(group) with DefinitionRequest -> Accepted;
     "Begin or follow the setup of a balancer that the definition names"
@@ -279,7 +279,7 @@ routes! {
     "Read the lines of a service with the pass of a key"
     POST "/v1/logs/{group}/servers/{name}" output_from_outside(group, name) with RemoteOutputRequest -> OutputPage;
     "Give an order that a key has signed"
-    POST "/v1/orders" order_from_outside() with OutsideOrder -> Accepted;
+    POST "/v1/orders" order_from_outside() with ExternallySignedCommand -> Accepted;
 }
 
 /// Answer that does not end, and has one [`NumberedEvent`] after the other.

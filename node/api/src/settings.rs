@@ -8,14 +8,14 @@ use baton_protocol::node::Node;
 use baton_release::build::EarlierBuild;
 use baton_release::header::Header;
 use baton_release::trust::release;
-use baton_rollout::behind::Behind;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::document::site::SiteSettings;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::settings::definition::{Builder, Domains, GroupKind};
-use baton_rollout::fleet::settings::edit::Reach;
-use baton_rollout::fleet::settings::keys::Secret;
-use baton_rollout::fleet::settings::lines::{LinePart, Lines};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::document::site::SiteSettings;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::settings::definition::{BuildLocation, GroupDomains, GroupKind};
+use baton_rollout::cluster::settings::edit::VariableScope;
+use baton_rollout::cluster::settings::keys::Secret;
+use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
+use baton_rollout::external_balancer::ExternalBalancer;
 use serde::{Deserialize, Serialize};
 
 /// Request to define a group, or to add to its definition.
@@ -43,11 +43,11 @@ pub struct DefinitionRequest {
     #[serde(default)]
     pub balancers: Vec<NodeName>,
     /// Place of the builds: "any" server of the group, or {"server": NAME}.
-    pub builder: Option<Builder<NodeName>>,
+    pub builder: Option<BuildLocation<NodeName>>,
     /// Domains in place of the present ones. `baton server prepare` gives them to a balancer.
-    pub domains: Option<Domains>,
+    pub domains: Option<GroupDomains>,
     /// Outer balancer in place of the present one. `baton server prepare` gives each server its nginx for that.
-    pub behind: Option<Behind>,
+    pub behind: Option<ExternalBalancer>,
     /// Person who acts.
     pub person: String,
 }
@@ -88,7 +88,7 @@ pub struct SettingsRequest {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct LinesRequest {
     /// All files.
-    pub lines: Lines,
+    pub lines: ConfigSnippets,
     /// Whether only the key of this node is checked.
     #[serde(default)]
     pub dry_run: bool,
@@ -133,15 +133,15 @@ pub struct SettingsView {
     /// Server that an order has named for the builds.
     pub builder: Option<String>,
     /// Domains that the balancers serve.
-    pub domains: Domains,
+    pub domains: GroupDomains,
     /// Outer balancer, if each server has its own nginx.
-    pub behind: Option<Behind>,
+    pub behind: Option<ExternalBalancer>,
     /// Settings for nginx, if they are known.
     pub site: Option<SiteSettings>,
     /// Servers that the group has lost, and that serve until their turn.
     pub leaving: BTreeSet<String>,
     /// Programs for which the mesh has a person's own lines.
-    pub lines: BTreeSet<LinePart>,
+    pub lines: BTreeSet<SnippetTarget>,
     /// Values of placeholders.
     pub vars: BTreeMap<String, String>,
     /// Names of the changed `vars` and variables that wait for a deployment or a restart.
@@ -228,12 +228,12 @@ pub enum BalancerSetup {
 }
 
 impl SettingsView {
-    pub(crate) fn of(fleet: &Fleet, group: &Group) -> Self {
+    pub(crate) fn of(cluster: &ClusterState, group: &Group) -> Self {
         let settings = &group.settings;
         let (definition, newest) =
             (settings.definition.clone().unwrap_or_default(), settings.revision(settings.newest));
         let names =
-            |nodes: &BTreeSet<NodeId>| nodes.iter().map(|it| fleet.called(*it)).collect_set();
+            |nodes: &BTreeSet<NodeId>| nodes.iter().map(|it| cluster.node_name(*it)).collect_set();
         let coming = group
             .active()
             .and_then(|it| it.settings.as_ref())
@@ -242,7 +242,10 @@ impl SettingsView {
             defined: settings.definition.is_some(),
             servers: names(&definition.servers),
             balancers: names(&definition.balancers),
-            builder: definition.builder.and_then(|it| fleet.builder(it)).map(|it| fleet.called(it)),
+            builder: definition
+                .builder
+                .and_then(|it| cluster.resolve_builder(it))
+                .map(|it| cluster.node_name(it)),
             port: definition.layout.port,
             domains: definition.domains.unwrap_or_default(),
             behind: definition.behind,
@@ -267,8 +270,8 @@ impl SettingsView {
 pub fn variables(group: &Group) -> Vec<VariableView> {
     let settings = &group.settings;
     let in_force = settings.revision(settings.in_force);
-    let views = settings.all().variables.into_iter().map(|(name, it)| {
-        let build_only = settings.reach_of(&name) == Some(Reach::Builds);
+    let views = settings.newest_with_build_only().variables.into_iter().map(|(name, it)| {
+        let build_only = settings.variable_scope(&name) == Some(VariableScope::Builds);
         let applied = in_force.variables.get(&name) == Some(&it).filter(|_| !build_only);
         VariableView { name, set_at: it.set_at.0, build: it.for_builds, build_only, applied }
     });
@@ -278,14 +281,15 @@ pub fn variables(group: &Group) -> Vec<VariableView> {
 impl Builds {
     /// Returns the builds that a node knows, compared with the variables of a group.
     pub fn of(node: &Node, group: &GroupName) -> Self {
-        let registered = node.fleet().releases().iter().map(|(id, it)| (*id, &it.header));
-        let here = node.agent().library().headers().map(|(signed, header)| (signed.id(), header));
+        let registered = node.cluster().releases().iter().map(|(id, it)| (*id, &it.header));
+        let here =
+            node.agent().release_manager().headers().map(|(signed, header)| (signed.id(), header));
         let mut comparison = node.compare_builds(group);
         let is_revoked = |id| {
-            let (fleet, mesh) = (node.fleet(), node.config().mesh);
-            fleet.credentials().iter().any(|key| key.is_revoked())
-                && fleet.releases().get(&id).is_some_and(|known| {
-                    release::verify(&known.signed, mesh, fleet.credentials()).is_err()
+            let (cluster, mesh) = (node.cluster(), node.config().mesh);
+            cluster.credentials().iter().any(|key| key.is_revoked())
+                && cluster.releases().get(&id).is_some_and(|known| {
+                    release::verify(&known.signed, mesh, cluster.credentials()).is_err()
                 })
         };
         let earlier = |(id, header): (ReleaseId, &Header)| EarlierBuild {
@@ -295,7 +299,7 @@ impl Builds {
             sequence: header.sequence,
             origin: header.origin.clone(),
             sources: header.build.as_ref().map(|it| it.sources),
-            other_values: comparison.other_values(header),
+            other_values: comparison.changed_variables(header),
             is_revoked: is_revoked(id),
         };
         let releases = here.chain(registered).collect_map().into_iter().map(earlier).collect();
@@ -305,9 +309,9 @@ impl Builds {
 
 /// Returns a warning if a release was built with other values than those that a build for `group` would get.
 pub fn other_values_in_words(node: &Node, group: &GroupName, release: ReleaseId) -> Option<String> {
-    let header = &node.fleet().releases().get(&release)?.header;
+    let header = &node.cluster().releases().get(&release)?.header;
     let (of, version) = (&header.build.as_ref()?.group, &header.version);
-    let names = Vec::from_iter(node.compare_builds(group).other_values(header));
+    let names = Vec::from_iter(node.compare_builds(group).changed_variables(header));
     let whose =
         if of == group { "earlier values".to_owned() } else { format!("the values that {of} has") };
     (!names.is_empty()).then(|| {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::codec;
 use baton_base::id::{MeshId, MeshName, ReleaseId};
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 use data_encoding::BASE64;
 use serde::Deserialize;
 
@@ -96,7 +96,7 @@ pub struct Archive {
     /// Name of that mesh.
     pub name: MeshName,
     /// Replicated state of that mesh.
-    pub fleet: Fleet,
+    pub cluster: ClusterState,
     /// File of each release that the archive has.
     pub releases: BTreeMap<ReleaseId, PathBuf>,
 }
@@ -150,12 +150,12 @@ impl Archive {
         if blake3::hash(&state).to_string() != seal.state_blake3 {
             return Err(damaged("its state is damaged"));
         }
-        let fleet: Fleet = codec::decode_large(&state).map_err(unreadable(path))?;
-        let (mesh, name) = fleet
+        let cluster: ClusterState = codec::decode_large(&state).map_err(unreadable(path))?;
+        let (mesh, name) = cluster
             .mesh()
             .map(|(id, name)| (id, name.clone()))
             .ok_or_else(|| damaged("it has no mesh"))?;
-        releases.retain(|id, _| fleet.releases().contains_key(id));
-        Ok(Self { mesh, name, fleet, releases })
+        releases.retain(|id, _| cluster.releases().contains_key(id));
+        Ok(Self { mesh, name, cluster, releases })
     }
 }

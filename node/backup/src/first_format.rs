@@ -14,8 +14,8 @@ use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::{Rights, Signer};
 use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::MeshContacts;
-use baton_rollout::first_format::{self, State};
-use baton_spec::service::Run;
+use baton_rollout::format_v1::{self, ClusterStateV1};
+use baton_spec::service::ProcessSpec;
 use data_encoding::HEXLOWER;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
@@ -69,7 +69,7 @@ pub async fn migrate(
     let root = keys::load(dir, KeyFile::Root)?.filter(|root| MeshId(root.public()) == mesh);
     let node = keys::load(dir, KeyFile::Node)?.map(|key| NodeId(key.public()));
     // Several servers may have the root key, and only one may begin the log.
-    let voters = state.believed();
+    let voters = state.trusted_voters();
     let is_founder = node == voters.nodes.first().copied();
     if is_founder && root.is_none() {
         let path = KeyFile::Root.path(dir);
@@ -92,20 +92,21 @@ pub async fn migrate(
     make_private(&old_files)?;
     store::write_atomically(&old_files.join("mesh"), text.as_bytes())?;
     set_aside(dir, &[STATE_FILE, "founded"], &old_files)?;
-    let fleet = match &signer {
+    let cluster = match &signer {
         Some(signer) => state.for_founder(signer),
         None => state.for_member(),
     };
     for (path, old, unsigned) in headers {
         let kept = old_files.join(format!("header-{}", unsigned.id()));
-        let signed = fleet.releases().get(&unsigned.id()).map_or(&unsigned, |known| &known.signed);
+        let signed =
+            cluster.releases().get(&unsigned.id()).map_or(&unsigned, |known| &known.signed);
         store::write_atomically(&kept, &old)?;
         store::write_atomically(&path, &codec::encode(signed))?;
     }
     let contacts = match signer {
-        Some(_) => bequeath(dir, &fleet).map(|()| MeshContacts::default())?,
+        Some(_) => bequeath(dir, &cluster).map(|()| MeshContacts::default())?,
         None => {
-            writes.push((DiskKey::Fleet, Some(codec::encode(&fleet).into())));
+            writes.push((DiskKey::ClusterState, Some(codec::encode(&cluster).into())));
             MeshContacts { addresses: bootstrap, voters }
         }
     };
@@ -114,7 +115,7 @@ pub async fn migrate(
     drop(store);
     let store = Store::open(dir)?;
     let mut stopped = Vec::new();
-    for group in fleet.groups().keys() {
+    for group in cluster.groups().keys() {
         let run = run_of(&store, group.as_str());
         if end_shim(&run_dir.join(group.as_str()), run).await? {
             stopped.push(group.to_string());
@@ -126,7 +127,7 @@ pub async fn migrate(
 
 /// Contents of the old database.
 struct OldDisk {
-    state: State,
+    state: ClusterStateV1,
     /// Journals and addresses, in the present format.
     writes: Vec<Write>,
     lost_commands: usize,
@@ -141,14 +142,14 @@ fn read_disk(dir: &Path, old_files: &Path) -> Result<OldDisk, SuccessionError> {
     }
     let stored = disk::read_copy(&path)?;
     let state = stored
-        .get(&DiskKey::Fleet)
+        .get(&DiskKey::ClusterState)
         .ok_or_else(|| unreadable(&path)("it has no state of the mesh"))?;
-    let state = State::decode(state).map_err(unreadable(&path))?;
+    let state = ClusterStateV1::decode(state).map_err(unreadable(&path))?;
     let (mut writes, mut lost_commands) = (Vec::new(), 0);
     for (key, value) in stored {
         match key {
             DiskKey::Journal(_) => {
-                let journal = first_format::journal(&value).map_err(unreadable(&path))?;
+                let journal = format_v1::decode_journal(&value).map_err(unreadable(&path))?;
                 writes.push((key, Some(codec::encode(&journal).into())));
             }
             DiskKey::AddressBook => writes.push((key, Some(value))),
@@ -171,7 +172,7 @@ fn read_headers(dir: &Path) -> Result<Vec<OldHeader>, SuccessionError> {
         let bytes = std::fs::read(&path).map_err(failed(&path))?;
         let is_converted = codec::decode::<SignedHeader>(&bytes).is_ok();
         if !is_converted {
-            let unsigned = first_format::unsigned_header(&bytes).map_err(unreadable(&path))?;
+            let unsigned = format_v1::decode_unsigned_header(&bytes).map_err(unreadable(&path))?;
             headers.push((path, bytes, unsigned));
         }
     }
@@ -191,15 +192,15 @@ fn founders_signer(dir: &Path, root: &SecretKey) -> Result<Signer, SuccessionErr
 }
 
 /// Returns how the service of a group is stopped.
-fn run_of(store: &Store, group: &str) -> Run {
+fn run_of(store: &Store, group: &str) -> ProcessSpec {
     let release = store.current(group).ok().flatten();
     let manifest = release.and_then(|release| store.manifest(release).ok());
     let run = manifest.and_then(|manifest| Some(manifest.service()?.run.clone()));
-    run.unwrap_or_else(Run::by_unit)
+    run.unwrap_or_else(ProcessSpec::for_custom_unit)
 }
 
 /// Stops the service of an old shim, and the shim, with which the new daemon cannot talk. Returns whether there was one.
-async fn end_shim(dir: &Path, run: Run) -> Result<bool, SuccessionError> {
+async fn end_shim(dir: &Path, run: ProcessSpec) -> Result<bool, SuccessionError> {
     // The numbers of the old requests.
     const STOP: u32 = 1;
     const QUIT: u32 = 5;

@@ -10,7 +10,7 @@ use baton_mesh::trust::credential::Signer;
 use baton_release::header::ReadHeader as _;
 use baton_release::trust::release;
 use baton_rollout::agent::journal::{Journal, JournalStep};
-use baton_rollout::fleet::release::Release;
+use baton_rollout::cluster::release::RegisteredRelease;
 
 use super::archive::Archive;
 use super::{INHERITED, SuccessionError, bequeath, failed, former_files, set_aside, unreadable};
@@ -39,18 +39,18 @@ pub struct Offer {
 impl Archive {
     /// Returns the releases that can be signed anew, the oldest first.
     pub fn offers(&self) -> Vec<Offer> {
-        let fleet = &self.fleet;
+        let cluster = &self.cluster;
         let mut known: Vec<_> =
-            fleet.releases().iter().filter(|(id, _)| self.releases.contains_key(id)).collect();
+            cluster.releases().iter().filter(|(id, _)| self.releases.contains_key(id)).collect();
         known.sort_by_key(|(_, it)| it.registered_at);
         // The name comes from the signed bytes, like the id, so that a changed archive cannot give it to other files.
-        let offer = |(id, known): (&ReleaseId, &Release)| {
+        let offer = |(id, known): (&ReleaseId, &RegisteredRelease)| {
             let header = known
                 .signed
                 .header()
                 .ok()
                 .filter(|it| known.signed.id() == *id && *it == known.header)?;
-            let verified = release::verify(&known.signed, self.mesh, fleet.credentials());
+            let verified = release::verify(&known.signed, self.mesh, cluster.credentials());
             let is_trusted = verified.is_ok();
             let signer = match verified {
                 Ok(trusted) => {
@@ -59,7 +59,7 @@ impl Archive {
                 Err(release::ReleaseError::Revoked(name)) => format!("{name}, REVOKED"),
                 Err(_) => "NO VALID SIGNATURE".to_owned(),
             };
-            let groups = fleet.groups().iter().filter(|(_, group)| group.stable == Some(*id));
+            let groups = cluster.groups().iter().filter(|(_, group)| group.stable == Some(*id));
             let groups = groups.map(|(name, _)| name.to_string()).collect();
             Some(Offer {
                 id: *id,
@@ -101,15 +101,15 @@ impl Archive {
         signer: &Signer,
         confirmed: &BTreeSet<ReleaseId>,
     ) -> Result<(), SuccessionError> {
-        let fleet = self.fleet.for_new_mesh(signer, confirmed, clock::wall());
-        for (id, release) in fleet.releases().iter().filter(|(_, release)| release.is_inherited) {
+        let cluster = self.cluster.for_new_mesh(signer, confirmed, clock::wall());
+        for (id, release) in cluster.releases().iter().filter(|(_, release)| release.is_inherited) {
             store.set_signatures(*id, release.signed.signatures.clone())?;
         }
         store::write_atomically(
             &store.root().join(PREDECESSOR),
             format!("{}\n", self.mesh).as_bytes(),
         )?;
-        bequeath(store.root(), &fleet)
+        bequeath(store.root(), &cluster)
     }
 }
 

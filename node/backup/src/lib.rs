@@ -14,13 +14,13 @@ pub mod import;
 use std::path::Path;
 
 use baton_base::codec;
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 
 use baton_files::access::Access;
 use baton_host::store;
 use baton_node::succession::{INHERITED, SuccessionError, failed, former_files, unreadable};
 
-fn bequeath(data_dir: &Path, state: &Fleet) -> Result<(), SuccessionError> {
+fn bequeath(data_dir: &Path, state: &ClusterState) -> Result<(), SuccessionError> {
     Ok(store::write_atomically(&data_dir.join(INHERITED), &codec::encode(state))?)
 }
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use baton_rollout::agent::balancer::Server;
+use baton_rollout::agent::balancer::BackendServer;
 use baton_rollout::slot::ServerName;
 
 use super::{HaProxy, stats};
@@ -28,7 +28,7 @@ pub struct CheckedServer {
     /// Address to which HAProxy sends, if it knows one.
     pub address: Option<SocketAddr>,
     /// State, with the reason if a check has taken the server down.
-    pub seen: Server,
+    pub seen: BackendServer,
 }
 
 /// Returns a time by which the HAProxy at a stats socket had read its files.
@@ -53,7 +53,7 @@ impl Checks {
             return Err("HAProxy is reloading".to_owned());
         }
         let addresses = stats::addresses(&answers.states);
-        let server = |(backend, name, seen): (String, ServerName, Server)| {
+        let server = |(backend, name, seen): (String, ServerName, BackendServer)| {
             let address = addresses.get(&(backend.clone(), name.clone())).copied();
             CheckedServer { backend, name, address, seen }
         };

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
-use baton_rollout::agent::visit::Site;
+use baton_rollout::agent::visit::BalancerSite;
 
 use crate::configuration::frontend;
 use crate::configuration::mandate::Mandate;
@@ -20,7 +20,7 @@ pub struct Entrance {
     /// Address on which the balancer listens.
     pub address: SocketAddr,
     /// Name and scheme of the site.
-    pub site: Site,
+    pub site: BalancerSite,
     /// Path from which on requests go to the group.
     pub path: String,
     /// Way in which the balancer records a visit.

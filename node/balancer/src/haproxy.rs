@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::agent::balancer::{AgentLink, BalancerStatus, Server};
-use baton_rollout::agent::listing::List;
-use baton_rollout::agent::visit::Site;
+use baton_rollout::agent::balancer::{AgentCheckState, BackendServer, BalancerStatus};
+use baton_rollout::agent::server_list::ServerList;
+use baton_rollout::agent::visit::BalancerSite;
 use baton_rollout::slot::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -69,7 +69,7 @@ pub struct Reader {
     files: Vec<StateFile>,
     old: Counter,
     data_dir: PathBuf,
-    sites: BTreeMap<GroupName, Site>,
+    sites: BTreeMap<GroupName, BalancerSite>,
     sites_due: Instant,
     paces: BTreeMap<GroupName, BTreeMap<ServerName, Pace>>,
 }
@@ -155,7 +155,7 @@ impl Balancer for Reader {
         readings
     }
 
-    async fn relist(backend: &mut Relisting<'_>, next: &List) -> Result<(), String> {
+    async fn relist(backend: &mut Relisting<'_>, next: &ServerList) -> Result<(), String> {
         backend.change_haproxy(next).await
     }
 }
@@ -167,13 +167,13 @@ impl HaProxy {
         old: &mut Counter,
         answers: &Answers,
         backend: &str,
-        servers: &mut BTreeMap<ServerName, Server>,
+        servers: &mut BTreeMap<ServerName, BackendServer>,
     ) -> Result<(), String> {
         if servers.values().all(|server| server.sends) {
             return Ok(());
         }
         let addresses = stats::addresses(&answers.states);
-        let mut drained: Vec<(SocketAddr, &mut Server)> = servers
+        let mut drained: Vec<(SocketAddr, &mut BackendServer)> = servers
             .iter_mut()
             .filter(|(_, server)| !server.sends)
             .filter_map(|(name, it)| {
@@ -250,7 +250,8 @@ fn status_of(
             .split('+')
             .skip(1)
             .filter_map(|it| stats::read(&answers.statistics, it, &weights).ok());
-        for (name, other) in further.flatten().filter(|(_, it)| it.agent == AgentLink::Works) {
+        for (name, other) in further.flatten().filter(|(_, it)| it.agent == AgentCheckState::Works)
+        {
             let Some(server) = servers.get_mut(&name) else { continue };
             server.sends |= other.sends && server.state.starts_with("UP");
             server.sticky |= other.sticky;

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use baton_base::id::GroupName;
 use baton_protocol::node::Node;
-use baton_rollout::released_text::NOT_NAMED;
+use baton_rollout::legacy_text::NOT_ASSIGNED;
 use serde::{Deserialize, Serialize};
 
 use crate::domains::Grant;
@@ -36,9 +36,11 @@ pub struct Invitation {
 impl Invitation {
     /// Refuses a setup that no operator has asked for, or that would give users to a server which nobody has admitted.
     pub fn check(&self, this: &Node) -> Result<(), String> {
-        let (fleet, name) = (this.fleet(), &self.set_up_balancer);
-        let group = fleet.groups().get(name);
-        if group.is_some_and(|it| it.behind().is_some() && it.members.contains_key(&this.id())) {
+        let (cluster, name) = (this.cluster(), &self.set_up_balancer);
+        let group = cluster.groups().get(name);
+        if group.is_some_and(|it| {
+            it.external_balancer().is_some() && it.members.contains_key(&this.id())
+        }) {
             let is_prepared = Grant::load(name)?.is_some_and(|it| it.behind.is_some());
             return is_prepared.then_some(()).ok_or_else(|| format!("it is not prepared for an outer balancer. Run there: baton server prepare -g {name}"));
         }
@@ -46,14 +48,17 @@ impl Invitation {
             .and_then(|it| it.settings.definition.as_ref())
             .is_some_and(|it| it.balancers.contains(&this.id()))
         {
-            return Err(format!("no command {NOT_NAMED} {name}"));
+            return Err(format!("no command {NOT_ASSIGNED} {name}"));
         }
-        if let Some(group) = group
-            .filter(|it| !it.watchers.contains(&this.id()) && !it.line_parts(this.id()).is_empty())
-        {
+        if let Some(group) = group.filter(|it| {
+            !it.watchers.contains(&this.id()) && !it.snippet_targets(this.id()).is_empty()
+        }) {
             // The command asks again after these words, and another server passes the key on meanwhile.
-            let lines = this.lines(name).ok_or_else(|| format!("it cannot read the own lines, although a command {NOT_NAMED} {name}. Give them again: baton group set {name} --lines DIRECTORY"))?;
-            if !line_files::are_in_force(name, &lines.only(&group.line_parts(this.id()))) {
+            let lines = this.snippets(name).ok_or_else(|| format!("it cannot read the own lines, although a command {NOT_ASSIGNED} {name}. Give them again: baton group set {name} --lines DIRECTORY"))?;
+            if !line_files::are_in_force(
+                name,
+                &lines.for_targets(&group.snippet_targets(this.id())),
+            ) {
                 return Err(format!(
                     "it lacks the group's own lines. Run there: baton server prepare -g {name}. To do without them, run there: baton lb nginx -g {name} --apply"
                 ));
@@ -62,11 +67,11 @@ impl Invitation {
         match group
             .into_iter()
             .flat_map(|it| it.members.keys())
-            .find(|node| !fleet.may_read(name, **node))
+            .find(|node| !cluster.may_read(name, **node))
         {
             Some(node) => Err(format!(
                 "{0} has joined {name} by itself, and would get its users. To allow that: baton server allow {0} --group {name}",
-                fleet.called(*node)
+                cluster.node_name(*node)
             )),
             None => Ok(()),
         }

@@ -25,10 +25,10 @@ use std::time::Duration;
 
 use baton_base::id::GroupName;
 use baton_rollout::agent::balancer::BalancerStatus;
-use baton_rollout::agent::listing::List;
-use baton_rollout::agent::remark::Remark;
-use baton_rollout::agent::visit::Site;
-use baton_rollout::fleet::suspension::Closure;
+use baton_rollout::agent::config_warning::BalancerConfigWarning;
+use baton_rollout::agent::server_list::ServerList;
+use baton_rollout::agent::visit::BalancerSite;
+use baton_rollout::cluster::suspension::ClosureReport;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
@@ -52,11 +52,11 @@ pub struct Sight {
     /// State of its servers.
     pub status: BalancerStatus,
     /// Lines of the configuration that work against baton.
-    pub remarks: Vec<Remark>,
+    pub remarks: Vec<BalancerConfigWarning>,
     /// Site in front of the group, if the balancer reaches that by HTTP.
-    pub site: Option<Site>,
+    pub site: Option<BalancerSite>,
     /// State of the sites, while they show the page of a maintenance.
-    pub closure: Option<Closure>,
+    pub closure: Option<ClosureReport>,
 }
 
 /// Load balancer on this machine.
@@ -70,7 +70,7 @@ pub trait Balancer {
     ///
     /// # Errors
     /// The list is as it was, for this reason.
-    async fn relist(backend: &mut Relisting<'_>, next: &List) -> Result<(), String>;
+    async fn relist(backend: &mut Relisting<'_>, next: &ServerList) -> Result<(), String>;
 }
 
 /// Looks at a balancer again and again, until the receiver is dropped. That takes a thread, because a look can wait for the

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use baton_rollout::agent::requests::{Details, RequestCount};
+use baton_rollout::agent::request_counts::{Details, RequestCount};
 
 use crate::backlog::Backlog;
 
@@ -38,7 +38,10 @@ impl Pace {
         count: RequestCount,
         figures: Figures,
     ) -> RequestCount {
-        match self.last.and_then(|(last, mean)| Some((last.total(), mean, count.without(last)?))) {
+        match self
+            .last
+            .and_then(|(last, mean)| Some((last.total(), mean, count.checked_sub(last)?)))
+        {
             Some((before, mean, new)) if new.total() > 0 => {
                 // Beyond the window, each answer pushes a mean out of the sum.
                 let pushed = count.total().saturating_sub(before.max(WINDOW));
@@ -74,7 +77,7 @@ mod tests {
                 counts.push(pace.complete(Instant::now(), RequestCount::new(answers, 0), figures));
             }
             let (before, all) = (counts[earlier as usize - 1], counts[counts.len() - 1]);
-            let new = all.without(before).unwrap();
+            let new = all.checked_sub(before).unwrap();
             assert_eq!((before.details.slow, new.details.slow), (0, 50));
             assert!((50..70).contains(&before.typical_milliseconds().unwrap()));
             assert!((2_700..3_300).contains(&new.typical_milliseconds().unwrap()));

@@ -4,9 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use baton_base::id::NodeId;
-use baton_rollout::agent::listing::host_of;
-use baton_rollout::agent::reach::{self, Claim, Way};
-use baton_rollout::fleet::group::Ports;
+use baton_rollout::agent::address_choice::{self, AddressPreference, AddressProbe};
+use baton_rollout::agent::server_list::host_of;
+use baton_rollout::cluster::group::Ports;
 use baton_rollout::slot::Slot;
 use futures::StreamExt as _;
 use futures::future::join_all;
@@ -35,17 +35,24 @@ pub struct Target<'a> {
 
 impl Target<'_> {
     /// Returns the place of the announced address at which this machine is to reach the server.
-    pub async fn choose(&self, present: Option<usize>, claim: Claim) -> usize {
+    pub async fn choose(&self, present: Option<usize>, claim: AddressPreference) -> usize {
         let in_use = present.and_then(|at| ip_of(self.announced.get(at)?));
-        let first_private =
-            self.announced.iter().filter_map(|it| ip_of(it)).find(|it| reach::is_private(*it));
-        let is_preferred =
-            |ip: &IpAddr| claim == Claim::Stays || first_private.is_none_or(|it| it == *ip);
+        let first_private = self
+            .announced
+            .iter()
+            .filter_map(|it| ip_of(it))
+            .find(|it| address_choice::is_private(*it));
+        let is_preferred = |ip: &IpAddr| {
+            claim == AddressPreference::KeepCurrent || first_private.is_none_or(|it| it == *ip)
+        };
         // The usual case costs no proof.
         let stays = match in_use.filter(is_preferred) {
             _ if self.announced.len() < 2 => true,
             Some(ip) => {
-                matches!(self.way(ip).await, Way { has_service: true, has_agent: true, .. })
+                matches!(
+                    self.way(ip).await,
+                    AddressProbe { has_service: true, has_agent: true, .. }
+                )
             }
             None => false,
         };
@@ -57,18 +64,18 @@ impl Target<'_> {
             let (_, at) = who_answers(address).await.filter(|(node, _)| *node == self.node)?;
             Some(self.way(at.ip().to_canonical()).await)
         }));
-        reach::choose(&ways.await, present, claim)
+        address_choice::choose(&ways.await, present, claim)
     }
 
-    async fn way(&self, ip: IpAddr) -> Way {
+    async fn way(&self, ip: IpAddr) -> AddressProbe {
         let accepts = |port| accepts(ip, port);
-        let second = self.ports.of(Slot::Second).filter(|_| self.ports.has_second());
+        let second = self.ports.for_slot(Slot::Second).filter(|_| self.ports.has_second_port());
         let (first, second, agent) = tokio::join!(
             accepts(self.ports.service),
             accepts(second),
             accepts(self.ports.agent_check)
         );
-        Way {
+        AddressProbe {
             ip,
             has_service: first || second,
             has_agent: agent || self.ports.agent_check.is_none(),
@@ -92,20 +99,24 @@ pub(crate) async fn readdress(
     has: impl Fn(&str, &str) -> bool,
 ) {
     let (list, has) = (list_of(view, nodes), &has);
-    let tries =
-        nodes.iter().filter_map(|node| {
-            let entry = list.get(&node.name.parse().ok()?)?;
-            let announced = Vec::from_iter(node.addresses.iter().map(String::as_str));
-            let present = announced.iter().position(|it| has(&node.name, host_of(it)));
-            let target = Target { node: entry.node, announced, ports: entry.ports };
-            Some(async move {
-                (&node.name, node.addresses.get(target.choose(present, Claim::Stays).await))
-            })
-        });
+    let tries = nodes.iter().filter_map(|node| {
+        let entry = list.get(&node.name.parse().ok()?)?;
+        let announced = Vec::from_iter(node.addresses.iter().map(String::as_str));
+        let present = announced.iter().position(|it| has(&node.name, host_of(it)));
+        let target = Target { node: entry.node, announced, ports: entry.ports };
+        Some(async move {
+            (
+                &node.name,
+                node.addresses.get(target.choose(present, AddressPreference::KeepCurrent).await),
+            )
+        })
+    });
     let chosen: Vec<_> =
         futures::stream::iter(Vec::from_iter(tries)).buffer_unordered(AT_ONCE_MAX).collect().await;
     for (name, address) in chosen {
-        for server in view.servers.iter_mut().filter(|it| it.name == it.slot.of(name).to_string()) {
+        for server in
+            view.servers.iter_mut().filter(|it| it.name == it.slot.with_name(name).to_string())
+        {
             server.host = address.map(|it| host_of(it).to_owned());
         }
     }

@@ -11,7 +11,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
-use baton_rollout::agent::balancer::{AgentLink, Server};
+use baton_rollout::agent::balancer::{AgentCheckState, BackendServer};
 use baton_rollout::slot::ServerName;
 
 /// First line of the file: the version of its format.
@@ -135,7 +135,7 @@ impl StateFile {
         &mut self,
         states: &str,
         backend: &str,
-        servers: &BTreeMap<ServerName, Server>,
+        servers: &BTreeMap<ServerName, BackendServer>,
         ports: &NextPorts,
     ) {
         let text = Coming { backend, ports, states }.applied_to(&text(states, backend, servers));
@@ -164,14 +164,15 @@ impl Drop for StateFile {
 
 /// Returns the content of the file. HAProxy prefers the addresses and ports in the file to those in its configuration. So
 /// the file has no addresses, and only the servers that an agent keeps from their full weight, or whose machine is gone.
-fn text(states: &str, backend: &str, servers: &BTreeMap<ServerName, Server>) -> String {
+fn text(states: &str, backend: &str, servers: &BTreeMap<ServerName, BackendServer>) -> String {
     let kept = |line: &str| {
         let mut fields: [&str; FIELDS] =
             line.split(' ').take(FIELDS).collect::<Vec<_>>().try_into().ok()?;
         let server = servers.get(&fields[NAME].parse().ok()?)?;
         let is_limited =
             fields[WEIGHT] != fields[CONFIGURED_WEIGHT] || server.state == "DOWN (agent)";
-        let is_gone = server.state.starts_with("DOWN") && server.agent == AgentLink::Unreachable;
+        let is_gone =
+            server.state.starts_with("DOWN") && server.agent == AgentCheckState::Unreachable;
         fields[ADDRESS] = "-";
         (fields[BACKEND] == backend && (is_limited || is_gone)).then(|| fields.join(" ") + "\n")
     };
@@ -208,7 +209,10 @@ mod tests {
         ];
         let servers = [("a", "UP"), ("b", "DOWN"), ("c", "DOWN (agent)")];
         let servers = servers.map(|(name, state)| {
-            (name.parse().unwrap(), Server { state: state.to_owned(), ..Server::up() })
+            (
+                name.parse().unwrap(),
+                BackendServer { state: state.to_owned(), ..BackendServer::up() },
+            )
         });
         assert_eq!(
             text(

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::limits::{BALANCER_SERVERS_MAX, BALANCER_STATE_BYTES_MAX};
-use baton_rollout::agent::balancer::{AgentLink, Server, Weighting};
-use baton_rollout::agent::requests::{Details, RequestCount};
-use baton_rollout::fleet::canary::Weight;
-use baton_rollout::released_text::FAILS_CHECK;
+use baton_rollout::agent::balancer::{AgentCheckState, BackendServer, Weighting};
+use baton_rollout::agent::request_counts::{Details, RequestCount};
+use baton_rollout::cluster::canary::Weight;
+use baton_rollout::legacy_text::FAILS_CHECK;
 use baton_rollout::slot::ServerName;
 
 use crate::pace::Figures;
@@ -74,7 +74,7 @@ impl Columns {
         line: &str,
         algorithm: &str,
         configured: &ConfiguredWeights,
-    ) -> Option<(ServerName, Server)> {
+    ) -> Option<(ServerName, BackendServer)> {
         let field = |place: usize| fields(line).nth(place);
         let count = |place: usize| field(place).and_then(|text| text.parse::<u32>().ok());
         let name = field(self.name)?.parse().ok()?;
@@ -111,7 +111,7 @@ impl Columns {
         });
         Some((
             name,
-            Server {
+            BackendServer {
                 sends,
                 sticky,
                 fails_check,
@@ -143,11 +143,11 @@ fn weighting(algorithm: &str, configured: Option<u32>, weight: u32) -> Weighting
 
 /// Returns the state of HAProxy's last connection to the agent. It is empty without an `agent-check`. `L4TOUT`,
 /// `L4CON` and `SOCKERR` mean a failure (management guide, section 9.1, "check_status").
-fn agent_link(status: &str) -> AgentLink {
+fn agent_link(status: &str) -> AgentCheckState {
     match status.trim_start_matches("* ") {
-        "" => AgentLink::Missing,
-        "L4TOUT" | "L4CON" | "SOCKERR" => AgentLink::Unreachable,
-        _ => AgentLink::Works,
+        "" => AgentCheckState::Missing,
+        "L4TOUT" | "L4CON" | "SOCKERR" => AgentCheckState::Unreachable,
+        _ => AgentCheckState::Works,
     }
 }
 
@@ -179,7 +179,7 @@ pub(super) fn read(
     answer: &str,
     backend: &str,
     configured: &ConfiguredWeights,
-) -> Result<BTreeMap<ServerName, Server>, String> {
+) -> Result<BTreeMap<ServerName, BackendServer>, String> {
     let (columns, lines) = table(answer)?;
     let is_own = |line: &&str| fields(line).nth(columns.backend) == Some(backend);
     let is_summary = |line: &&str| fields(line).nth(columns.name) == Some("BACKEND");
@@ -208,7 +208,7 @@ pub(super) fn read(
 /// Returns the backend, name and state of every server in an answer to `show stat` whose name could be a node's.
 pub(super) fn all(
     answer: &str,
-) -> Result<impl Iterator<Item = (String, ServerName, Server)>, String> {
+) -> Result<impl Iterator<Item = (String, ServerName, BackendServer)>, String> {
     let (columns, lines) = table(answer)?;
     Ok(lines.lines().filter_map(move |line| {
         let (name, server) = columns.server(line, "", &ConfiguredWeights::new())?;
@@ -284,15 +284,15 @@ mod tests {
     const HEAD: &str = "# pxname,svname,qcur,qmax,scur,smax,slim,stot,bin,bout,dreq,dresp,ereq,econ,\
                         eresp,wretr,wredis,status,weight,act,bck,last_chk,agent_status,cookie,algo,";
 
-    fn read(answer: &str, backend: &str) -> Result<BTreeMap<ServerName, Server>, String> {
+    fn read(answer: &str, backend: &str) -> Result<BTreeMap<ServerName, BackendServer>, String> {
         super::read(answer, backend, &ConfiguredWeights::new())
     }
 
-    fn server(status: &str, weight: u32) -> Server {
+    fn server(status: &str, weight: u32) -> BackendServer {
         server_with_agent(status, weight, "L7OK")
     }
 
-    fn server_with_agent(status: &str, weight: u32, agent: &str) -> Server {
+    fn server_with_agent(status: &str, weight: u32, agent: &str) -> BackendServer {
         let checked = r#""Layer7 wrong status, code: 503, ""no"" database""#;
         let line =
             format!("web,web1,1,9,2,9,,7,0,0,,0,,0,0,0,0,{status},{weight},1,0,{checked},{agent},");
@@ -335,11 +335,11 @@ mod tests {
     #[test]
     fn a_server_whose_agent_is_not_asked_or_not_reached_is_known() {
         for (status, link) in [
-            ("", AgentLink::Missing),
-            ("L4TOUT", AgentLink::Unreachable),
-            ("* L4CON", AgentLink::Unreachable),
-            ("L7OK", AgentLink::Works),
-            ("INI", AgentLink::Works),
+            ("", AgentCheckState::Missing),
+            ("L4TOUT", AgentCheckState::Unreachable),
+            ("* L4CON", AgentCheckState::Unreachable),
+            ("L7OK", AgentCheckState::Works),
+            ("INI", AgentCheckState::Works),
         ] {
             assert_eq!(server_with_agent("UP", 1, status).agent, link, "{status:?}");
         }

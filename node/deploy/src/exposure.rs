@@ -10,7 +10,7 @@ use baton_host::nginx::program;
 use baton_host::site::{self, Edition, Site};
 use baton_source::contents::named;
 use baton_source::{definition, htaccess};
-use baton_spec::site::{SiteRules, closes, fits};
+use baton_spec::site::{SiteRules, blocks, matches_glob};
 
 /// Names of files that are seldom meant for the public, besides those that a PHP site closes by itself.
 const PRIVATE: [&str; 11] = [
@@ -49,7 +49,7 @@ impl Published<'_> {
 
     /// Returns an entry of `closed` that covers no file, and would cover a public one if it began at the root.
     fn misplaced_entry(&self, files: &[PathBuf]) -> Option<&String> {
-        let covers = |entry: &str, path: &Path| closes(entry, &path.to_string_lossy());
+        let covers = |entry: &str, path: &Path| blocks(entry, &path.to_string_lossy());
         self.rules.closed.iter().find(|entry| {
             let public = files.iter().filter(|path| self.is_public(path));
             let mut inside = public.filter_map(|path| path.strip_prefix(self.root()).ok());
@@ -64,12 +64,12 @@ impl Published<'_> {
         let is_hidden = inside
             .iter()
             .any(|name| name != ".well-known" && name.as_encoded_bytes().starts_with(b"."));
-        let is_closed_by_site =
-            self.kind == Site::Php && site::TOOL_FILES.iter().any(|pattern| fits(pattern, &name));
+        let is_closed_by_site = self.kind == Site::Php
+            && site::TOOL_FILES.iter().any(|pattern| matches_glob(pattern, &name));
         !is_hidden
             && !is_closed_by_site
             && path != Path::new(SERVICE_FILE)
-            && !self.rules.closed.iter().any(|entry| closes(entry, &text))
+            && !self.rules.closed.iter().any(|entry| blocks(entry, &text))
     }
 }
 
@@ -77,7 +77,11 @@ impl Published<'_> {
 fn looks_private(path: &Path, kind: Site) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let scripts = (kind == Site::Static).then_some("*.php");
-    PRIVATE.into_iter().chain(site::TOOL_FILES).chain(scripts).any(|pattern| fits(pattern, &name))
+    PRIVATE
+        .into_iter()
+        .chain(site::TOOL_FILES)
+        .chain(scripts)
+        .any(|pattern| matches_glob(pattern, &name))
 }
 
 /// Names the files that become public with this release, and the paths that only Apache would keep closed.
@@ -123,7 +127,7 @@ pub(super) fn tell(
         // A path of `persist` may have no file in the release.
         let is_served = match directory.join(entry).is_dir() {
             true => new.is_public(&Path::new(entry).join("file")),
-            false => public().any(|path| closes(entry, &path.to_string_lossy())),
+            false => public().any(|path| blocks(entry, &path.to_string_lossy())),
         };
         is_served && !entry.split('/').any(|name| own.contains(name))
     };

@@ -28,7 +28,7 @@ pub mod wait;
 use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeName, RolloutId, ServiceName, Version};
-use baton_rollout::fleet::command::Direction;
+use baton_rollout::cluster::command::RolloutDirection;
 use serde::{Deserialize, Serialize};
 
 use crate::build::Wanted;
@@ -75,7 +75,7 @@ pub struct Request {
     /// Version of a new release.
     pub version: Option<Version>,
     /// Kind of the rollout.
-    pub direction: Direction,
+    pub direction: RolloutDirection,
     /// Whether the build takes nothing from earlier ones.
     pub is_clean: bool,
     /// Whether the error guard leaves this rollout alone.
@@ -96,7 +96,7 @@ impl Request {
             group,
             service: None,
             version: None,
-            direction: Direction::Forward,
+            direction: RolloutDirection::Forward,
             is_clean: false,
             no_error_guard: false,
             allow_downtime: false,
@@ -171,10 +171,10 @@ async fn order(caller: &Caller, request: &Request, release: &Chosen) -> Result<A
     let mut plan =
         plan::for_request(caller, request, Some(&release.id)).await?.for_release(release.traits);
     let repeated =
-        repetition::rollout_of(caller, &plan).await.filter(|_| direction != Direction::Once);
+        repetition::rollout_of(caller, &plan).await.filter(|_| direction != RolloutDirection::Once);
     repetition::check_retry(repeated.as_ref(), &plan)?;
     if repeated.is_none() {
-        plan.frozen.take_if(|_| direction == Direction::Urgent);
+        plan.frozen.take_if(|_| direction == RolloutDirection::Urgent);
         plan::announce(caller, &plan)?;
         changes::describe_hidden(&caller.data_dir, Some(group))
             .into_iter()
@@ -219,7 +219,7 @@ pub async fn start(
     caller: &Caller,
     group: GroupName,
     release: String,
-    direction: Direction,
+    direction: RolloutDirection,
     allow_downtime: bool,
 ) -> Result<Accepted, Failed> {
     let chosen = Chosen::named(&release);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_spec::runtime;
-use baton_spec::service::{Probe, ServiceFile};
+use baton_spec::service::{ReadinessProbe, ServiceFile};
 
 use baton_api::caller::Caller;
 use baton_api::text;
@@ -23,7 +23,7 @@ pub(super) fn tell(caller: &Caller, group: &GroupName, directory: &Path, will_bu
     let contents = Contents::of(directory);
     contents.left_out().into_iter().for_each(|line| caller.tell(|| line));
     let spec = definition::spec_of(directory);
-    if spec.as_ref().is_some_and(|spec| matches!(spec.ready.probe, Probe::Nothing(()))) {
+    if spec.as_ref().is_some_and(|spec| matches!(spec.ready.probe, ReadinessProbe::Nothing(()))) {
         caller.console.warn(
             "warning: baton.toml has [files] and no [ready], so a broken release reaches every server, and counts as done, unless a balancer sees its errors. Name a page \
              of the site under [ready]: baton config example baton.toml",

@@ -5,8 +5,8 @@ use baton_base::id::{GroupName, MeshId, ServiceName};
 use baton_mesh::trust::credential::KnownCredentials;
 use baton_release::header::Header;
 use baton_release::trust::release::{self, TrustedRelease};
-use baton_rollout::fleet::command::{Command, Order};
-use baton_rollout::fleet::signed_command::{OutsideOrder, Statement};
+use baton_rollout::cluster::command::{ClusterCommand, RolloutOperation};
+use baton_rollout::cluster::signed_command::{CommandEnvelope, ExternallySignedCommand};
 
 use baton_api::caller::person;
 use baton_api::client::Client;
@@ -53,19 +53,25 @@ pub(crate) async fn deploy(
     let wish = DraftRequest { group, release, no_error_guard, person };
     let draft = client.draft(&wish).await?;
     check_draft(&draft, server.signer().credential().mesh, (&wish.group, no_error_guard), chosen)?;
-    client.order_from_outside(&OutsideOrder::sign(server.signer(), draft.statement)).await
+    client
+        .order_from_outside(&ExternallySignedCommand::sign(server.signer(), draft.statement))
+        .await
 }
 
 /// Gives an order about the rollout under way.
-pub async fn steer(client: &Client, group: &GroupName, order: Order) -> Result<Accepted, Failed> {
+pub async fn steer(
+    client: &Client,
+    group: &GroupName,
+    order: RolloutOperation,
+) -> Result<Accepted, Failed> {
     let request = OrderRequest { order, person: person() };
     let Some(server) = client.remote() else { return client.steer(group, &request).await };
     let draft = client.draft_steering(group, &request).await?;
-    match codec::decode::<Statement>(&draft).map_err(Failed::error)?.command {
-        Command::Steer { group: named, order: drafted, .. }
+    match codec::decode::<CommandEnvelope>(&draft).map_err(Failed::error)?.command {
+        ClusterCommand::Steer { group: named, order: drafted, .. }
             if named == *group && drafted == order =>
         {
-            client.order_from_outside(&OutsideOrder::sign(server.signer(), draft)).await
+            client.order_from_outside(&ExternallySignedCommand::sign(server.signer(), draft)).await
         }
         _ => Err(Failed::error(
             "the server asks for a signature of another order; nothing was signed",
@@ -89,9 +95,9 @@ fn check_draft(
             header.version.as_str() == wanted.version || id.to_string() == wanted.version;
         of_service && is_named
     });
-    let statement: Statement = codec::decode(&draft.statement).map_err(Failed::error)?;
+    let statement: CommandEnvelope = codec::decode(&draft.statement).map_err(Failed::error)?;
     match statement.command {
-        Command::CreateRollout(new)
+        ClusterCommand::CreateRollout(new)
             if is_wanted
                 && new.group == *group
                 && new.release == id
@@ -113,8 +119,8 @@ mod tests {
     use baton_mesh::trust::credential::{Rights, Signer};
     use baton_mesh::trust::key::SecretKey;
     use baton_release::header::SignHeader as _;
-    use baton_rollout::fleet::command::{Direction, NewRollout};
-    use baton_spec::service::LEAST_FILE;
+    use baton_rollout::cluster::command::{NewRollout, RolloutDirection};
+    use baton_spec::service::MINIMAL_FILE;
 
     use super::*;
 
@@ -122,7 +128,7 @@ mod tests {
     #[test]
     fn only_the_expected_order_is_signed() {
         let (data, source) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        std::fs::write(source.path().join("baton.toml"), LEAST_FILE).unwrap();
+        std::fs::write(source.path().join("baton.toml"), MINIMAL_FILE).unwrap();
         let request = PackRequest {
             source: source.path().to_owned(),
             service: None,
@@ -141,7 +147,7 @@ mod tests {
         let release = signer.sign(&packed.header);
         let draft = |command| {
             let by = NodeId([2; 32]);
-            let statement = Statement { mesh, by, request: 1, after: LogIndex(1), command };
+            let statement = CommandEnvelope { mesh, by, request: 1, after: LogIndex(1), command };
             Draft { statement: codec::encode(&statement), release: release.clone() }
         };
         let (web, db): (GroupName, GroupName) = ("web".parse().unwrap(), "db".parse().unwrap());
@@ -149,12 +155,12 @@ mod tests {
             group: web.clone(),
             release: release.id(),
             expected: Generation(1),
-            direction: Direction::Forward,
+            direction: RolloutDirection::Forward,
             person: String::new(),
             skips_guard: false,
             allow_downtime: false,
         };
-        let deploy = draft(Command::CreateRollout(new));
+        let deploy = draft(ClusterCommand::CreateRollout(new));
         let v1 = Chosen::of(&packed.header, String::new());
         assert!(check_draft(&deploy, mesh, (&web, false), &v1).is_ok());
         assert!(check_draft(&deploy, mesh, (&db, false), &v1).is_err());
@@ -164,7 +170,7 @@ mod tests {
         assert!(check_draft(&deploy, mesh, (&web, false), &v2).is_err());
         let other = Chosen { service: Some("other".parse().unwrap()), ..v1.clone() };
         assert!(check_draft(&deploy, mesh, (&web, false), &other).is_err());
-        let remove = Command::Remove { node: NodeId([2; 32]), person: String::new() };
+        let remove = ClusterCommand::Remove { node: NodeId([2; 32]), person: String::new() };
         assert!(check_draft(&draft(remove), mesh, (&web, false), &v1).is_err());
     }
 }

@@ -29,7 +29,7 @@ use baton_api::wall_clock::{VERSION_ATTEMPTS, date_version, since_1970};
 use baton_files::runnable::check_runnable;
 use baton_host::connection::connect;
 use baton_host::store::ReleaseFile;
-use baton_rollout::released_text::VERSION_TAKEN;
+use baton_rollout::legacy_text::VERSION_TAKEN;
 use baton_source::{Source, ci, definition};
 
 /// Reads the key from the environment, and returns a client for the first of `servers` that answers.

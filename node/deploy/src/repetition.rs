@@ -1,10 +1,10 @@
 //! Deployment that is repeated, as after a lost connection. The first command may have ended at any point, or may still run
 //! because its server has not noticed the loss. The second one watches the same [job](crate::job), or takes its release. The log then decides whether
-//! the second order follows the rollout or tries it again: see [`baton_rollout::fleet::repetition`].
+//! the second order follows the rollout or tries it again: see [`baton_rollout::cluster::repeated_command`].
 
 use baton_base::id::Version;
 use baton_release::header::ReadHeader as _;
-use baton_rollout::fleet::command::Direction;
+use baton_rollout::cluster::command::RolloutDirection;
 
 use super::{Request, plan, seeding};
 use crate::build;
@@ -27,7 +27,7 @@ impl Preflight {
     pub(crate) async fn of(caller: &Caller, request: &Request) -> Result<Self, Failed> {
         let plan = plan::for_request(caller, request, None).await?;
         let under_way = match request.direction {
-            Direction::Once => None, // a follower tries no release twice
+            RolloutDirection::Once => None, // a follower tries no release twice
             _ => version_under_way(caller, request, &plan).await,
         };
         let preflight = Self { plan, under_way };

@@ -7,7 +7,7 @@ use baton_base::id::{ReleaseId, ServiceName, Version};
 use baton_base::path::{PathError, SafePath};
 use baton_release::header::HeaderError;
 use baton_release::manifest::ManifestError;
-use baton_spec::service::{LEAST_FILE, SpecError};
+use baton_spec::service::{MINIMAL_FILE, SpecError};
 
 /// Reason why the store could not do what it was asked.
 #[derive(Debug, thiserror::Error)]
@@ -168,7 +168,7 @@ pub enum SourceError {
     Excluded,
     /// No `baton.toml` says how the service is run.
     #[error(
-        "has no baton.toml that says how to run the service. A minimal one:\n\n{LEAST_FILE}\n\
+        "has no baton.toml that says how to run the service. A minimal one:\n\n{MINIMAL_FILE}\n\
          `baton new` writes one for your project, and `baton config example baton.toml` explains every key. For an adopted service, copy the baton.toml from its directory instead. For an image, replace [run] by [container] with its port"
     )]
     NotRunnable,

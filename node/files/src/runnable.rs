@@ -8,7 +8,7 @@ use std::path::Path;
 use baton_base::id::ServiceName;
 use baton_base::limits::SERVICE_FILE_BYTES_MAX;
 use baton_spec::service::{self, ServiceFile, ServiceSpec, SpecError};
-use baton_spec::task::TaskTitle;
+use baton_spec::task::TaskSummary;
 
 use super::error::At;
 use super::image;
@@ -74,7 +74,7 @@ pub fn check_service<'a>(
     spec: Option<&'a ServiceSpec>,
     has_unit: bool,
 ) -> Result<&'a ServiceSpec, StoreError> {
-    let spec = spec.filter(|spec| has_unit || !spec.needs_own_unit());
+    let spec = spec.filter(|spec| has_unit || !spec.needs_custom_unit());
     spec.ok_or_else(|| StoreError::source(source, SourceError::NotRunnable))
 }
 
@@ -134,7 +134,7 @@ fn has_crlf(program: &Path) -> bool {
 pub fn inspect(
     source: &Path,
     named: Option<ServiceName>,
-) -> Result<(ServiceName, Vec<TaskTitle>), StoreError> {
+) -> Result<(ServiceName, Vec<TaskSummary>), StoreError> {
     if image::archive_in(source).is_none() {
         check_runnable(source, true)?;
         walk(source, &[])?;
@@ -142,7 +142,7 @@ pub fn inspect(
     let ServiceFile { service, spec, .. } = service_file(source)?;
     let service =
         named.or(service).ok_or_else(|| StoreError::source(source, SourceError::NoService))?;
-    Ok((service, spec.map(|spec| spec.titles()).unwrap_or_default()))
+    Ok((service, spec.map(|spec| spec.task_summaries()).unwrap_or_default()))
 }
 
 /// Parses the `baton.toml` of a directory. The result is empty if there is none.

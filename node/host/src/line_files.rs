@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::fleet::settings::keys::Secret;
-use baton_rollout::fleet::settings::lines::{LINE_FILES_MAX, LINES_BYTES_MAX, LinePart, Lines};
+use baton_rollout::cluster::settings::keys::Secret;
+use baton_rollout::cluster::settings::snippets::{
+    ConfigSnippets, SNIPPET_FILES_MAX, SNIPPETS_BYTES_MAX, SnippetTarget,
+};
 
 use crate::nginx::site_settings::STEM;
 use crate::preparation_records::{Unfinished, Written};
@@ -69,22 +71,22 @@ pub fn php_file(group: &GroupName) -> PathBuf {
 
 /// Returns the place of a file such as `site/deny.conf`.
 pub fn place(group: &GroupName, path: &str) -> Option<PathBuf> {
-    Some(match LinePart::of(path)? {
-        (LinePart::Domain, name) => domain_directory(group).join(name),
-        (LinePart::Site, name) => site::own_lines(group).join(name),
-        (LinePart::Php, _) => php_file(group),
+    Some(match SnippetTarget::parse_path(path)? {
+        (SnippetTarget::Domain, name) => domain_directory(group).join(name),
+        (SnippetTarget::Site, name) => site::own_lines(group).join(name),
+        (SnippetTarget::Php, _) => php_file(group),
     })
 }
 
 /// Returns the text at a place. Of one that is too long for lines, this is a beginning that is too long as well. Blocks.
 pub fn text_at(place: &Path) -> Option<String> {
     let (file, mut bytes) = (place.is_file().then(|| File::open(place))?.ok()?, Vec::new());
-    file.take(LINES_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).ok()?;
+    file.take(SNIPPETS_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the places at which this server has something else than these lines. Blocks.
-pub fn differing(group: &GroupName, lines: &Lines) -> Vec<PathBuf> {
+pub fn differing(group: &GroupName, lines: &ConfigSnippets) -> Vec<PathBuf> {
     let differs = |(path, text): (&String, &Secret)| {
         place(group, path).filter(|place| text_at(place).as_ref() != Some(&text.0))
     };
@@ -92,12 +94,12 @@ pub fn differing(group: &GroupName, lines: &Lines) -> Vec<PathBuf> {
 }
 
 /// Whether nginx has these lines. Until a preparation has ended, it may not have read them, and they may be taken back. Blocks.
-pub fn are_in_force(group: &GroupName, lines: &Lines) -> bool {
+pub fn are_in_force(group: &GroupName, lines: &ConfigSnippets) -> bool {
     lines.0.is_empty() || (differing(group, lines).is_empty() && !Unfinished::path(group).exists())
 }
 
 /// Returns the places of the files that baton has written, and that these lines no longer have. Blocks.
-pub fn withdrawn(group: &GroupName, lines: &Lines) -> Vec<PathBuf> {
+pub fn withdrawn(group: &GroupName, lines: &ConfigSnippets) -> Vec<PathBuf> {
     // A plan names a record that cannot be read.
     let written = Written::load(group).unwrap_or_default();
     let old = here(group)
@@ -108,12 +110,12 @@ pub fn withdrawn(group: &GroupName, lines: &Lines) -> Vec<PathBuf> {
 }
 
 /// Returns the lines of this server, without unchanged presets. Blocks.
-pub fn here(group: &GroupName) -> Lines {
+pub fn here(group: &GroupName) -> ConfigSnippets {
     let mut paths = vec!["php.conf".to_owned()];
     for (part, directory) in [("domain", domain_directory(group)), ("site", site::own_lines(group))]
     {
         let entries =
-            fs::read_dir(directory).into_iter().flatten().flatten().take(2 * LINE_FILES_MAX);
+            fs::read_dir(directory).into_iter().flatten().flatten().take(2 * SNIPPET_FILES_MAX);
         paths
             .extend(entries.map(|entry| format!("{part}/{}", entry.file_name().to_string_lossy())));
     }
@@ -122,5 +124,5 @@ pub fn here(group: &GroupName) -> Lines {
         let text = text_at(&place(group, &path)?)?;
         (!is_preset(&path, &text)).then_some((path, Secret(text)))
     });
-    Lines(own.collect_map())
+    ConfigSnippets(own.collect_map())
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId};
-use baton_rollout::agent::steering::ASKS_FOR_RELEASE;
+use baton_rollout::agent::upstream_selection::RELEASE_QUERY_SUFFIX;
 use baton_rollout::slot::{InstanceName, Slot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -194,13 +194,13 @@ async fn answer(mut stream: TcpStream, from: IpAddr, states: &States) -> io::Res
     let steers = locked(states).steering.contains(&from);
     let line =
         read_line(&mut stream, if steers { STEERING_LINE_TIMEOUT } else { LINE_TIMEOUT }).await;
-    if !steers && line.ends_with(ASKS_FOR_RELEASE) {
+    if !steers && line.ends_with(RELEASE_QUERY_SUFFIX) {
         locked(states).note_steering(from);
     }
     let answer = match check_request::group_asked_for(&line) {
         Some(path) => http_check::response(locked(states).health(path).as_ref()),
         None => {
-            let instance = line.strip_suffix(ASKS_FOR_RELEASE);
+            let instance = line.strip_suffix(RELEASE_QUERY_SUFFIX);
             let Some(state) = state_for(instance.unwrap_or(&line), states) else { return Ok(()) };
             let release =
                 instance.and_then(|name| locked(states).releases.get(&name.parse().ok()?).copied());
@@ -291,7 +291,7 @@ impl Known {
     fn whole(&self, group: &GroupName) -> Option<&AgentState> {
         Slot::BOTH
             .iter()
-            .filter_map(|it| self.states.get(&it.of(group)))
+            .filter_map(|it| self.states.get(&it.with_name(group)))
             .min_by_key(|it| (**it == AgentState::Idle, *it))
     }
 }
@@ -368,7 +368,7 @@ mod tests {
     #[tokio::test]
     async fn a_busy_balancer_gets_the_state_of_the_slot_that_it_names_late() {
         let agent = agent(&[("web", AgentState::Idle), ("web:2", up(100))]).await;
-        let question = format!("web:2{ASKS_FOR_RELEASE}\n");
+        let question = format!("web:2{RELEASE_QUERY_SUFFIX}\n");
         assert_eq!(ask(&agent, &question).await, "up 100%\n");
         let mut stream = TcpStream::connect(agent.local_addr()).await.unwrap();
         sleep(2 * LINE_TIMEOUT).await;

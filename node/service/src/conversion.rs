@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use baton_base::id::WorkerName;
-use baton_spec::service::{Run, ServiceSpec};
+use baton_spec::service::{ProcessSpec, ServiceSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::launch::Launcher;
@@ -49,8 +49,8 @@ pub struct FormerUnit {
 }
 
 impl FormerUnit {
-    fn run(&self) -> Run {
-        Run {
+    fn run(&self) -> ProcessSpec {
+        ProcessSpec {
             command: self.command.clone(),
             env: self.env.clone(),
             stop_signal: Some(self.stop_signal),

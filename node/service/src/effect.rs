@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::settings::definition::{GroupKind, Layout};
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::settings::definition::{GroupKind, ServiceLayout};
 use baton_spec::service::{self, ServiceSpec};
 use baton_spec::site::SiteRules;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ use baton_host::site::{self, Edition, Site};
 #[derive(Clone, Debug, Default)]
 pub struct Wishes {
     /// Ports, paths and kind.
-    pub layout: Layout,
+    pub layout: ServiceLayout,
     vars: BTreeSet<String>,
     /// Names of the variables that are meant for the service.
     variables: BTreeSet<String>,
@@ -127,8 +127,14 @@ impl OwnSettings {
     ) -> Vec<String> {
         // A new setting must be named here.
         let Wishes { layout, vars, variables } = wishes;
-        let Layout { kind, port, second_port, persist: _, separate_files: _, keeps_directory: _ } =
-            layout;
+        let ServiceLayout {
+            kind,
+            port,
+            second_port,
+            persist: _,
+            separate_files: _,
+            keeps_directory: _,
+        } = layout;
         let is_files = release.map_or(self.shows_files, |it| it.is_files) || self.is_site();
         let remove = |what: &str| {
             format!("Remove {what} from [groups.{group}] there, and run there: baton config reload")

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_base::id::{GroupName, PermitId, ReleaseId, TaskName, Version};
-use baton_protocol::node::settings::OpenRevision;
+use baton_protocol::node::settings::DecryptedRevision;
 use baton_release::header::ReadHeader as _;
-use baton_rollout::fleet::job::RunId;
+use baton_rollout::cluster::job::RunId;
 use baton_rollout::slot::{InstanceName, Slot};
 use baton_spec::container::ContainerSpec;
-use baton_spec::service::{Probe, Readiness, ServiceSpec, fill};
+use baton_spec::service::{Readiness, ReadinessProbe, ServiceSpec, fill};
 
 use super::container::Container;
 use super::container::volumes::{self, Volumes};
@@ -75,7 +75,7 @@ pub struct Launch {
     /// Container of the service, if the release is an image.
     pub(crate) container: Option<Container>,
     /// Settings of the group. `spec` has them already.
-    pub(crate) given: Arc<OpenRevision>,
+    pub(crate) given: Arc<DecryptedRevision>,
 }
 
 impl Launch {
@@ -119,12 +119,12 @@ pub struct TaskLaunch {
 
 impl Launcher {
     pub(crate) fn instance(&self) -> InstanceName {
-        self.slot.of(&self.group)
+        self.slot.with_name(&self.group)
     }
 
     /// Returns the name under which balancers ask for this instance.
     pub(crate) fn balanced_as(&self) -> InstanceName {
-        self.socket().map_or(self.slot, |_| Slot::First).of(&self.group)
+        self.socket().map_or(self.slot, |_| Slot::First).with_name(&self.group)
     }
 
     /// Returns the name of the link to the release that this slot runs.
@@ -176,12 +176,12 @@ impl Launcher {
         // A release from before the second slot names the first port itself, and a rollback can still start it there.
         let own = format!(":{}", self.port(Audience::Users).unwrap_or_default());
         let is_own = match ready(Audience::Users)?.probe {
-            Probe::Http(_) if ready(Audience::Users)?.question.socket.is_some() => false,
-            Probe::Http(address) | Probe::Tcp(address) | Probe::Grpc(address) => {
-                address.split('/').any(|part| part.ends_with(&own))
-            }
-            Probe::Command(_) => self.load(release)?.isolated().is_some(),
-            Probe::Nothing(()) => true,
+            ReadinessProbe::Http(_) if ready(Audience::Users)?.question.socket.is_some() => false,
+            ReadinessProbe::Http(address)
+            | ReadinessProbe::Tcp(address)
+            | ReadinessProbe::Grpc(address) => address.split('/').any(|part| part.ends_with(&own)),
+            ReadinessProbe::Command(_) => self.load(release)?.isolated().is_some(),
+            ReadinessProbe::Nothing(()) => true,
         };
         // A unix socket takes the place of the address.
         let target = |it: Readiness| it.question.socket.ok_or(it.probe);
@@ -214,7 +214,7 @@ impl Launcher {
         vars.extend(self.port(audience).map(|port| ("port".to_owned(), port)));
         let completed = self
             .conversion()?
-            .filter(|_| spec.needs_own_unit())
+            .filter(|_| spec.needs_custom_unit())
             .map(|conversion| conversion.complete(spec));
         let is_converted = self.config.converted.is_some();
         let mut spec =
@@ -240,7 +240,9 @@ impl Launcher {
         let image = ImageName { service: header.service, release };
         let container =
             spec.container.clone().map(|it| self.container(image, it, &tree)).transpose()?;
-        if let (Some(container), Probe::Command(command)) = (&container, &mut spec.ready.probe) {
+        if let (Some(container), ReadinessProbe::Command(command)) =
+            (&container, &mut spec.ready.probe)
+        {
             *command = container.exec(command);
         }
         if let Some(socket) = &mut spec.ready.question.socket {
@@ -296,10 +298,12 @@ impl Launcher {
     /// Refuses a probe by TCP where another program accepts the connections.
     pub(crate) fn check_listener(&self, launch: &Launch) -> Result<(), String> {
         let why = match launch.spec.ready.probe {
-            Probe::Tcp(_) if self.socket().is_some() => {
+            ReadinessProbe::Tcp(_) if self.socket().is_some() => {
                 "systemd accepts every connection to a socket"
             }
-            Probe::Tcp(_) if launch.container.as_ref().is_some_and(|it| it.config.has_proxy()) => {
+            ReadinessProbe::Tcp(_)
+                if launch.container.as_ref().is_some_and(|it| it.config.has_proxy()) =>
+            {
                 "Docker accepts every connection to a published port"
             }
             _ => return Ok(()),

@@ -10,8 +10,8 @@ use std::time::Duration;
 use baton_base::id::ReleaseId;
 use baton_base::limits::JOB_STOP_TIMEOUT;
 use baton_base::time::UnixTime;
-use baton_rollout::agent::jobs::Leftover;
-use baton_rollout::fleet::job::RunId;
+use baton_rollout::agent::jobs::LeftoverProcesses;
+use baton_rollout::cluster::job::RunId;
 use serde::{Deserialize, Serialize};
 
 use super::shim::SOCKET_FILE;
@@ -169,10 +169,12 @@ impl Leftovers {
     }
 
     /// Returns the leftovers, as the node needs them.
-    pub fn list(&self) -> Vec<Leftover> {
+    pub fn list(&self) -> Vec<LeftoverProcesses> {
         let leftover = |(_, Record { run, release, state, .. })| match state {
-            State::Begun | State::Left => Some(Leftover { run, release, killed: None }),
-            State::Killed { reason, .. } => Some(Leftover { run, release, killed: Some(reason) }),
+            State::Begun | State::Left => Some(LeftoverProcesses { run, release, killed: None }),
+            State::Killed { reason, .. } => {
+                Some(LeftoverProcesses { run, release, killed: Some(reason) })
+            }
             State::Over => None,
         };
         self.jobs().into_iter().flatten().filter_map(leftover).collect()

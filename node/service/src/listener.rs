@@ -1,7 +1,7 @@
 //! Processes that listen on a port, and whether they belong to a service.
 
 use baton_base::collect::CollectTree as _;
-use baton_rollout::agent::port::{Listener, Program};
+use baton_rollout::agent::port_owner::{ForeignProcess, Listener};
 
 use baton_host::{processes, tcp_table};
 
@@ -81,19 +81,23 @@ pub fn on_port(port: u16, family: &Family) -> Result<Vec<Listener>, String> {
         }
     }
     // A daemon that is not root cannot look at a service whose program has capabilities.
-    let other = (!has_hidden_member).then_some(Program::Hidden);
+    let other = (!has_hidden_member).then_some(ForeignProcess::Hidden);
     found.extend(open.into_values().map(|address| Listener { address, other: other.clone() }));
     Ok(found)
 }
 
 /// Describes a process; `None` if it holds ports for others.
-fn program(process: u32) -> Option<Program> {
-    let Some(name) = processes::name(process) else { return Some(Program::Hidden) };
+fn program(process: u32) -> Option<ForeignProcess> {
+    let Some(name) = processes::name(process) else { return Some(ForeignProcess::Hidden) };
     let holds_for_others =
         (process == 1 && name == "systemd") || PUBLISHERS.contains(&name.as_str());
     let group = processes::control_group(process).unwrap_or_default();
     let unit = group.iter().filter_map(|it| it.to_str()).rfind(|it| it.ends_with(".service"));
-    (!holds_for_others).then(|| Program::Found { name, process, unit: unit.map(str::to_owned) })
+    (!holds_for_others).then(|| ForeignProcess::Found {
+        name,
+        process,
+        unit: unit.map(str::to_owned),
+    })
 }
 
 #[cfg(test)]
@@ -117,6 +121,6 @@ mod tests {
         let [own, other] = found.map(|it| it.unwrap().remove(0).other);
         assert_eq!(own, None);
         let this = std::process::id();
-        assert!(matches!(other, Some(Program::Found { process, .. }) if process == this));
+        assert!(matches!(other, Some(ForeignProcess::Found { process, .. }) if process == this));
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{ReleaseId, RevisionId};
-use baton_protocol::node::settings::{Offer, OpenRevision};
-use baton_rollout::fleet::closed::ClosedLater;
+use baton_protocol::node::settings::{DecryptedRevision, ProcessSettings};
+use baton_rollout::cluster::closed_paths::InheritedClosedPaths;
 use baton_spec::service::ServiceSpec;
 use tokio::sync::watch;
 
@@ -21,10 +21,10 @@ const STARTED_WITH: &str = "revision";
 
 /// Present offer for one group. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct SharedOffer(watch::Sender<Offer>);
+pub(crate) struct SharedOffer(watch::Sender<ProcessSettings>);
 
 impl SharedOffer {
-    pub(crate) fn set(&self, offer: Offer) {
+    pub(crate) fn set(&self, offer: ProcessSettings) {
         self.0.send_replace(offer);
     }
 
@@ -33,17 +33,17 @@ impl SharedOffer {
         self.0.send_modify(|_| {});
     }
 
-    fn get(&self) -> Offer {
+    fn get(&self) -> ProcessSettings {
         self.0.borrow().clone()
     }
 
     /// Returns a receiver that wakes at each new offer.
-    pub(crate) fn changes(&self) -> watch::Receiver<Offer> {
+    pub(crate) fn changes(&self) -> watch::Receiver<ProcessSettings> {
         self.0.subscribe()
     }
 
     /// Returns the paths that stay closed with earlier releases, once the log is known.
-    pub(crate) fn closed_later(&self) -> Option<ClosedLater> {
+    pub(crate) fn closed_later(&self) -> Option<InheritedClosedPaths> {
         self.get().closed_later
     }
 
@@ -63,13 +63,13 @@ impl SharedOffer {
     }
 
     /// Returns the settings for a process of `release`.
-    pub(crate) fn of(&self, release: ReleaseId) -> Arc<OpenRevision> {
-        Arc::clone(self.get().of(release))
+    pub(crate) fn of(&self, release: ReleaseId) -> Arc<DecryptedRevision> {
+        Arc::clone(self.get().revision_for(release))
     }
 }
 
 /// Returns the variables of a revision that this server can read.
-pub(crate) fn readable(revision: &OpenRevision) -> impl Iterator<Item = (&String, &str)> {
+pub(crate) fn readable(revision: &DecryptedRevision) -> impl Iterator<Item = (&String, &str)> {
     revision.variables.iter().filter_map(|(name, value)| Some((name, value.as_ref()?.0.as_str())))
 }
 
@@ -97,14 +97,14 @@ impl Launcher {
     /// Returns the variables of a revision that the processes get on this server.
     pub(crate) fn group_variables<'a>(
         &self,
-        given: &'a OpenRevision,
+        given: &'a DecryptedRevision,
     ) -> impl Iterator<Item = (&'a String, &'a str)> + use<'a> {
         let takes = self.config.takes_group_env;
         readable(given).filter(move |_| takes)
     }
 
     /// Lays the variables of the group over those of a release.
-    pub(super) fn add_variables(&self, spec: &mut ServiceSpec, given: &OpenRevision) {
+    pub(super) fn add_variables(&self, spec: &mut ServiceSpec, given: &DecryptedRevision) {
         for run in [&mut spec.run].into_iter().chain(spec.workers.values_mut()) {
             run.env.extend(
                 self.group_variables(given).map(|(name, value)| (name.clone(), value.to_owned())),
@@ -133,7 +133,7 @@ impl Launcher {
 
     /// Returns the names of the group's settings for which this server has values of its own. Blocks.
     pub(crate) fn overrides(&self) -> Vec<String> {
-        let (Offer { usual, on_trial, .. }, unit) =
+        let (ProcessSettings { current: usual, on_trial, .. }, unit) =
             (self.offer.get(), self.config.unit_of(self.slot));
         let revisions = || [&usual].into_iter().chain(on_trial.iter().map(|(_, it)| it));
         let vars = revisions()

@@ -88,7 +88,7 @@ impl Launcher {
     }
 
     pub(crate) fn has_run(&self, group: &GroupName) -> bool {
-        let of_slots = Slot::BOTH.map(|slot| slot_link(&slot.of(group)));
+        let of_slots = Slot::BOTH.map(|slot| slot_link(&slot.with_name(group)));
         of_slots
             .iter()
             .chain([&group.to_string()])

@@ -19,7 +19,7 @@ use baton_base::collect::CollectTree as _;
 use baton_files::access::Access;
 use baton_files::image::Places;
 use baton_host::store::write_atomically;
-use baton_rollout::fleet::proxies::VARIABLE;
+use baton_rollout::cluster::trusted_proxies::TRUSTED_PROXIES_VAR;
 
 /// Name of the file with the value for the last start of an instance.
 const FILE: &str = "trusted-proxies";
@@ -61,13 +61,13 @@ impl Launcher {
     fn names_proxies(&self, launch: &Launch) -> bool {
         let is_in_image = || {
             launch.container.is_some()
-                && Places::of(&launch.tree).is_ok_and(|image| image.sets(VARIABLE))
+                && Places::of(&launch.tree).is_ok_and(|image| image.sets(TRUSTED_PROXIES_VAR))
         };
         launch.kind.has_process()
             && launch.kind.start() != Start::DropIn
             && self.config.converted.is_none()
-            && !launch.spec.run.env.contains_key(VARIABLE)
-            && !own_variables(&self.config.unit_of(self.slot)).contains(VARIABLE)
+            && !launch.spec.run.env.contains_key(TRUSTED_PROXIES_VAR)
+            && !own_variables(&self.config.unit_of(self.slot)).contains(TRUSTED_PROXIES_VAR)
             && !is_in_image()
     }
 
@@ -103,7 +103,7 @@ impl Launcher {
     pub(crate) fn proxies_variable(&self, dir: &Path, launch: &Launch) -> Option<(String, String)> {
         recorded(dir)
             .filter(|_| self.names_proxies(launch))
-            .map(|value| (VARIABLE.to_owned(), value))
+            .map(|value| (TRUSTED_PROXIES_VAR.to_owned(), value))
     }
 
     /// Returns whether the running service knows no address of some balancer. A further address, as from keepalived, needs no restart.

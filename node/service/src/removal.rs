@@ -6,7 +6,7 @@ use std::path::Path;
 
 use baton_base::id::GroupName;
 use baton_rollout::slot::Slot;
-use baton_spec::service::Run;
+use baton_spec::service::ProcessSpec;
 
 use super::directory::Directory;
 use super::environment::RUN_VARIABLES;
@@ -46,7 +46,7 @@ impl Removal<'_> {
             }
             let _ = std::fs::remove_dir(build_caches::home(self.group)); // only if no admin has put anything there
         }
-        let instances = Slot::BOTH.map(|slot| slot.of(self.group));
+        let instances = Slot::BOTH.map(|slot| slot.with_name(self.group));
         let states = instances.each_ref().map(|it| state_dir(self.run_dir, it));
         for dir in states
             .iter()
@@ -78,7 +78,8 @@ impl Removal<'_> {
 
     async fn stop_under_shim(&self, dir: &Path) -> Result<(), String> {
         if dir.join(SOCKET_FILE).exists() {
-            let (handle, run) = (ServiceHandle::new(dir, self.shim.clone()), Run::by_unit());
+            let (handle, run) =
+                (ServiceHandle::new(dir, self.shim.clone()), ProcessSpec::for_custom_unit());
             handle.stop(run.signal(), run.stop_timeout).await.map_err(|it| it.to_string())?;
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use baton_spec::runtime::DIRECTORY;
-use baton_spec::service::{Probe, ServiceSpec};
+use baton_spec::service::{ReadinessProbe, ServiceSpec};
 
 use super::needs::PROGRAMS;
 
@@ -80,7 +80,7 @@ fn is_bare(program: &str, tree: &Path) -> bool {
 /// Returns the first word of each command. systemd does not look for that in `PATH`.
 fn programs(spec: &mut ServiceSpec) -> impl Iterator<Item = &mut String> {
     let probe = match &mut spec.ready.probe {
-        Probe::Command(command) => Some(command),
+        ReadinessProbe::Command(command) => Some(command),
         _ => None,
     };
     let processes =

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName, PermitId};
-use baton_protocol::node::settings::Offer;
+use baton_protocol::node::settings::ProcessSettings;
 use baton_rollout::agent::jobs::JobAction;
-use baton_rollout::agent::removed_groups::Remains;
+use baton_rollout::agent::removed_groups::ServiceRemains;
 use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::agent::task::TaskAction;
-use baton_rollout::agent::worker_orders::WorkerOrder;
-use baton_rollout::fleet::task::TaskOutcome;
+use baton_rollout::agent::worker_limits::WorkerLimits;
+use baton_rollout::cluster::task::TaskOutcome;
 use baton_rollout::slot::{InstanceName, Slot};
 use tokio::sync::mpsc;
 
@@ -112,8 +112,8 @@ impl Services {
     }
 
     /// Lets the processes of a group start with these settings from now on.
-    pub fn take_offer(&self, group: &GroupName, offer: Offer) {
-        let revisions = [&offer.usual].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
+    pub fn take_offer(&self, group: &GroupName, offer: ProcessSettings) {
+        let revisions = [&offer.current].into_iter().chain(offer.on_trial.iter().map(|(_, it)| it));
         self.secrets.learn_values(revisions.flat_map(|it| readable(it)));
         if let Some(shared) = self.offers.get(group) {
             shared.set(offer);
@@ -124,9 +124,9 @@ impl Services {
     pub fn limit_workers(
         &self,
         group: &GroupName,
-        order: WorkerOrder,
+        order: WorkerLimits,
     ) -> impl Future<Output = Option<()>> + use<> {
-        let launcher = self.launcher(&Slot::First.of(group));
+        let launcher = self.launcher(&Slot::First.with_name(group));
         let limiting = Limiting {
             group: group.clone(),
             order,
@@ -160,7 +160,7 @@ impl Services {
         tell: &mpsc::Sender<(InstanceName, ServiceEvent)>,
     ) -> BTreeMap<InstanceName, Instance> {
         let slots = self.groups.get(name).into_iter().flat_map(|(_, it)| it.slots());
-        let all = slots.map(|slot| slot.of(name));
+        let all = slots.map(|slot| slot.with_name(name));
         let start =
             |launcher: Launcher| (launcher.instance(), self.start_one(launcher, tell.clone()));
         all.filter_map(|instance| self.launcher(&instance)).map(start).collect_map()
@@ -221,7 +221,7 @@ impl Services {
     }
 
     async fn run_beside(&self, order: tasks::Order, slot: Slot) -> TaskOutcome {
-        let Some((launcher, runner)) = self.task_runner(&slot.of(&order.group)) else {
+        let Some((launcher, runner)) = self.task_runner(&slot.with_name(&order.group)) else {
             let reason = format!("the server's configuration has no [groups.{}]", order.group);
             return TaskOutcome::Unknown { reason };
         };
@@ -229,14 +229,14 @@ impl Services {
     }
 
     /// Stops the service of a removed group for good, unless the unit is the administrator's own. No instance may watch it.
-    pub async fn clear(&self, group: &GroupName) -> Remains {
-        let launcher = self.launcher(&Slot::First.of(group));
+    pub async fn clear(&self, group: &GroupName) -> ServiceRemains {
+        let launcher = self.launcher(&Slot::First.with_name(group));
         // A unit that was deleted from `node.toml` still has its drop-in file, and cannot start without the release.
         let link = self.store.current_link(group.as_str());
         let is_mounted = systemd::drop_in::mounted_links().contains(&link);
         if is_mounted || launcher.as_ref().is_some_and(|it| it.kind.start() == Start::DropIn) {
             tracing::warn!(%group, "the group was removed, and its adopted unit runs on. To give it back, with the unit in node.toml: baton group set {group}, then baton unadopt -g {group}");
-            return Remains::AdoptedUnit;
+            return ServiceRemains::AdoptedUnit;
         }
         // If the group has never run here, the views at its directory are those of another one.
         let directory = launcher.filter(|it| it.has_run(group)).map(|it| it.directory());
@@ -248,13 +248,13 @@ impl Services {
         }
         attempts.succeeded();
         tracing::info!(%group, "the group was removed, and its service has stopped");
-        Remains::Nothing
+        ServiceRemains::Nothing
     }
 
     /// Reads the files that the groups' directories show. Tells `pace` the size of each read. Blocks.
     pub fn scrub_directories(&self, pace: &mut dyn FnMut(u64)) -> BTreeMap<GroupName, Differences> {
         let scrub = |group: &GroupName| {
-            let scrubbed = self.launcher(&Slot::First.of(group))?.directory().scrub(pace);
+            let scrubbed = self.launcher(&Slot::First.with_name(group))?.directory().scrub(pace);
             let warn = |error: &std::io::Error| {
                 tracing::warn!(%group, %error, "the scrub has not read the whole directory");
             };
@@ -277,7 +277,7 @@ impl Services {
         }
         // A shim writes to its directory at each start.
         let mut dirs = shim_workers::directories(&self.run_dir, group);
-        dirs.extend(Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.of(group))));
+        dirs.extend(Slot::BOTH.map(|slot| state_dir(&self.run_dir, &slot.with_name(group))));
         dirs.sort_by_key(|dir| dir.metadata().and_then(|it| it.modified()).ok());
         let mut all: Vec<_> =
             dirs.iter().flat_map(|dir| logs::tail(dir, lines).unwrap_or_default()).collect();
@@ -344,7 +344,7 @@ impl Services {
 /// stop it.
 pub fn lost_slot(config: &Config, store: &Store) -> Result<Option<GroupName>, StoreError> {
     for (group, _) in config.groups.iter().filter(|(_, it)| it.second.is_none()) {
-        if store.current(&slot_link(&Slot::Second.of(group)))?.is_some() {
+        if store.current(&slot_link(&Slot::Second.with_name(group)))?.is_some() {
             return Ok(Some(group.clone()));
         }
     }
@@ -354,7 +354,7 @@ pub fn lost_slot(config: &Config, store: &Store) -> Result<Option<GroupName>, St
 /// Adapts the links of the slots to the configuration.
 pub fn link_slots(config: &Config, store: &Store) -> Result<(), StoreError> {
     for (group, settings) in &config.groups {
-        let [first, second] = Slot::BOTH.map(|slot| slot_link(&slot.of(group)));
+        let [first, second] = Slot::BOTH.map(|slot| slot_link(&slot.with_name(group)));
         match (settings.second, store.current(&first)?, store.current(&second)?) {
             (None, Some(_), None) => store.remove_current(&first)?,
             (Some(_), None, None) => {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::codec;
 use baton_base::collect::CollectTree as _;
-use baton_spec::service::Run;
+use baton_spec::service::ProcessSpec;
 use serde::{Deserialize, Serialize};
 
 use super::variables::entries;
@@ -46,7 +46,7 @@ pub struct Settings(BTreeMap<String, [u8; 32]>);
 
 impl Settings {
     /// Returns the settings with which a service would be started now.
-    pub(crate) fn now(key: &SettingsKey, run: &Run, files: &SettingsFiles) -> Self {
+    pub(crate) fn now(key: &SettingsKey, run: &ProcessSpec, files: &SettingsFiles) -> Self {
         let mut hashes = BTreeMap::new();
         let mut add = |name: &str, value: &[u8]| {
             hashes.insert(name.to_owned(), *blake3::keyed_hash(key, value).as_bytes());
@@ -126,7 +126,7 @@ mod tests {
             variables: vec![env.clone(), dir.path().join("missing")],
             credentials: [("tls.key".to_owned(), key.clone())].into(),
         };
-        let now = || Settings::now(&[7; 32], &Run::by_unit(), &files);
+        let now = || Settings::now(&[7; 32], &ProcessSpec::for_custom_unit(), &files);
         std::fs::write(&env, "# shop\nCOLOR=blue\nSTRIPE_KEY='s3cret\nmore'\n").unwrap();
         std::fs::write(&key, "first").unwrap();
         let before = now();

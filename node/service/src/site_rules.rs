@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ReleaseId;
 use baton_host::nginx::maintenance;
-use baton_rollout::agent::worker_orders::WorkerOrder;
+use baton_rollout::agent::worker_limits::WorkerLimits;
 use baton_spec::site::SiteRules;
 
 use crate::launch::{Launch, Launcher};
@@ -95,7 +95,7 @@ impl Launcher {
     }
 
     /// Waits until nginx shows or has ended the page of a maintenance, as the order says.
-    pub(crate) async fn await_site(&self, dir: &Path, order: WorkerOrder) {
+    pub(crate) async fn await_site(&self, dir: &Path, order: WorkerLimits) {
         let has_site = self.config.site.is_some()
             && self.has_run(&self.group)
             && Edition::of_site(&self.group) == Edition::Second;

@@ -7,7 +7,7 @@ use baton_base::id::{GroupName, ReleaseId};
 use baton_base::limits::JOB_STOP_TIMEOUT;
 use baton_rollout::agent::jobs::JobAction;
 use baton_rollout::agent::task::TaskAction;
-use baton_rollout::fleet::task::{TaskOutcome, TaskRun};
+use baton_rollout::cluster::task::{TaskOutcome, TaskRun};
 use tokio::time::{Instant, sleep_until};
 
 use super::launch::{Launcher, Occasion, TaskLaunch};

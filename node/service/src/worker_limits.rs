@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_base::id::GroupName;
-use baton_rollout::agent::worker_orders::WorkerOrder;
+use baton_rollout::agent::worker_limits::WorkerLimits;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 use crate::attempts::Attempts;
@@ -54,21 +54,21 @@ pub(crate) fn closes_site(dir: &Path) -> bool {
 /// Orders for one group. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct SharedLimits {
-    wanted: watch::Sender<WorkerOrder>,
-    in_force: Arc<Mutex<WorkerOrder>>,
+    wanted: watch::Sender<WorkerLimits>,
+    in_force: Arc<Mutex<WorkerLimits>>,
 }
 
 impl SharedLimits {
-    pub(crate) fn want(&self, order: WorkerOrder) {
+    pub(crate) fn want(&self, order: WorkerLimits) {
         self.wanted.send_replace(order);
     }
 
-    pub(crate) fn is_wanted(&self, order: WorkerOrder) -> bool {
+    pub(crate) fn is_wanted(&self, order: WorkerLimits) -> bool {
         *self.wanted.borrow() == order
     }
 
     /// Returns the order in force. Whoever starts a worker holds it meanwhile.
-    pub(crate) async fn lock(&self) -> MutexGuard<'_, WorkerOrder> {
+    pub(crate) async fn lock(&self) -> MutexGuard<'_, WorkerLimits> {
         self.in_force.lock().await
     }
 }
@@ -76,7 +76,7 @@ impl SharedLimits {
 /// Work on one order.
 pub(crate) struct Limiting {
     pub(crate) group: GroupName,
-    pub(crate) order: WorkerOrder,
+    pub(crate) order: WorkerLimits,
     pub(crate) limits: SharedLimits,
     /// Units of adopted workers.
     pub(crate) adopted: Vec<String>,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use baton_base::collect::CollectTree as _;
-use baton_spec::runtime::is_package;
+use baton_spec::runtime::is_package_name;
 use serde_json::Value;
 
 use crate::project::{Project, is_in};
@@ -45,7 +45,7 @@ impl Platform {
         let php = file.pointer("/require/php").and_then(Value::as_str);
         Self {
             php: php.filter(|range| !range.contains(char::is_control)).map(str::to_owned),
-            packages: packages.filter(|package| is_package(package)).collect_set(),
+            packages: packages.filter(|package| is_package_name(package)).collect_set(),
         }
     }
 

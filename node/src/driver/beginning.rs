@@ -10,7 +10,7 @@ use baton_base::limits::LOG_TAIL_ENTRIES;
 use baton_mesh::membership::NodeAddress;
 use baton_mesh::swarm::AnnounceTiming;
 use baton_protocol::node::{Node, NodeConfig};
-use baton_rollout::fleet::group::Ports;
+use baton_rollout::cluster::group::Ports;
 
 use super::identity::Identity;
 use super::{NodeError, own_addresses, upgraded};
@@ -49,7 +49,9 @@ pub(super) fn begin(
     let name = identity.mesh.name.clone();
     let node = match founds {
         true => match succession::inherited(&config.data_dir)? {
-            Some(state) => Node::found_on(node_config, (now, wall), name, &disk.stored, &state)?,
+            Some(state) => {
+                Node::found_with_state(node_config, (now, wall), name, &disk.stored, &state)?
+            }
             None => Node::found(node_config, now, wall, name)?,
         },
         false => Node::start(node_config, now, wall, &disk.stored)?,

@@ -1,15 +1,15 @@
 //! Measurements of gates, in the background.
 
 use baton_protocol::node::Input;
-use baton_rollout::agent::gates::{GateResult, Measurement};
+use baton_rollout::agent::gates::{GateMeasurement, GateResult};
 
 use super::Driver;
 use crate::gates::{Subject, measure};
 
 impl Driver {
     /// Measures a gate for the rollout of a group.
-    pub(super) fn measure(&self, measurement: Measurement) {
-        let subject = Subject::of(self.node.fleet(), &measurement.group, measurement.age);
+    pub(super) fn measure(&self, measurement: GateMeasurement) {
+        let subject = Subject::of(self.node.cluster(), &measurement.group, measurement.age);
         let gate = self.config.gates.get(&measurement.gate).cloned();
         let tell = self.tell_gate.clone();
         tokio::spawn(async move {

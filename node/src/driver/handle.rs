@@ -8,7 +8,7 @@ use std::time::Duration;
 use baton_base::id::{GateName, GroupName, LogIndex, NodeId, ServiceName, Version};
 use baton_base::time::Instant;
 use baton_mesh::signed_header::SignedHeader;
-use baton_protocol::node::{Answer, Failure, Input, Node, Operation};
+use baton_protocol::node::{Input, Node, Operation, OperationError, OperationResponse};
 use baton_release::build::BuildRecord;
 use baton_release::origin::Origin;
 use baton_rollout::agent::gates::GateResult;
@@ -37,7 +37,7 @@ pub(super) type View = Box<dyn FnOnce(&Node, Instant) + Send>;
 
 /// Request to the node's loop from inside the daemon.
 pub(super) enum Request {
-    Operate(Operation, oneshot::Sender<Result<Answer, Failure>>),
+    Operate(Operation, oneshot::Sender<Result<OperationResponse, OperationError>>),
     Feed(Input),
     Reload,
     Look(View),
@@ -131,10 +131,10 @@ impl NodeHandle {
     /// Carries out an operation of a person, and waits until the log has it.
     ///
     /// # Errors
-    /// See [`Failure`].
-    pub async fn operate(&self, operation: Operation) -> Result<Answer, Failure> {
+    /// See [`OperationError`].
+    pub async fn operate(&self, operation: Operation) -> Result<OperationResponse, OperationError> {
         let (tell, told) = oneshot::channel();
-        let ending = || Failure::NoQuorum("the node is shutting down".to_owned());
+        let ending = || OperationError::NoQuorum("the node is shutting down".to_owned());
         let sent = self.requests.send(Request::Operate(operation, tell)).await;
         sent.map_err(|_| ending())?;
         told.await.unwrap_or_else(|_| Err(ending()))
@@ -206,7 +206,8 @@ impl NodeHandle {
     /// # Errors
     /// There is no such service here, or its environment cannot be found out.
     pub async fn environment(&self, group: GroupName) -> Result<ServiceEnvironment, String> {
-        let instance = self.look(move |this, now| super::active_slot(this, now, &group).of(&group));
+        let instance =
+            self.look(move |this, now| super::active_slot(this, now, &group).with_name(&group));
         self.services.environment(&instance.await.ok_or("the node is shutting down")?).await
     }
 
@@ -225,8 +226,8 @@ impl NodeHandle {
         })?;
         let unknown = format!("there is no group {group}; to list the groups: baton group list");
         let subject = self.look(move |this, _| {
-            let is_known = this.fleet().groups().contains_key(&group);
-            is_known.then(|| Subject::of(this.fleet(), &group, TRIAL_WINDOW))
+            let is_known = this.cluster().groups().contains_key(&group);
+            is_known.then(|| Subject::of(this.cluster(), &group, TRIAL_WINDOW))
         });
         let subject = subject.await.ok_or("the node is shutting down")?.ok_or(unknown)?;
         Ok(gates::measure(config, &subject).await)

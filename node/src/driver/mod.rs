@@ -51,7 +51,7 @@ use baton_mesh::trust::credential::Signer;
 use baton_protocol::node::{Input, Node, Output};
 use baton_rollout::agent::releases::{CheckScope, StoreCommand, StoreEvent};
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::fleet::permit::Permit;
+use baton_rollout::cluster::permit::Permit;
 use baton_rollout::slot::{InstanceName, Slot};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
@@ -339,7 +339,7 @@ impl Driver {
         let mut tidying = interval(TIDY_EVERY);
         tidying.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for group in self.config.groups.keys() {
-            self.means.services.take_offer(group, self.node.offer(group));
+            self.means.services.take_offer(group, self.node.process_settings(group));
         }
         self.instances = self.means.services.start(&self.tell_service);
         self.watch_leftovers();
@@ -368,7 +368,7 @@ impl Driver {
                             Some(Sight { group, status, remarks, site, closure }) = from.readings.recv() => {
                                 self.take_closure(&group, closure);
                                 if self.node.agent().remarks().get(&group).map_or(&[][..], Vec::as_slice) != remarks {
-                                    self.feed(Input::Remarks(group.clone(), remarks));
+                                    self.feed(Input::BalancerWarnings(group.clone(), remarks));
                                 }
                                 if self.node.agent().site(&group) != site.as_ref() {
                                     self.feed(Input::Site(group.clone(), site));
@@ -405,7 +405,7 @@ impl Driver {
     /// Returns the memory that the last transfers have used, unless one is under way.
     fn give_back_memory(&mut self) {
         if self.seeded.is_idle()
-            && self.node.agent().library().fetching().next().is_none()
+            && self.node.agent().release_manager().fetching().next().is_none()
             && self.uploads.rest()
         {
             tokio::task::spawn_blocking(memory::give_back);
@@ -414,15 +414,15 @@ impl Driver {
 
     /// Wakes the tasks that wait for new entries of the log.
     fn follow_log(&self) {
-        let applied = self.node.agent().has_current_log().then(|| self.node.fleet().applied());
+        let applied = self.node.agent().has_current_log().then(|| self.node.cluster().applied());
         self.tell_applied.send_if_modified(|it| std::mem::replace(it, applied) != applied);
     }
 
     /// Has HAProxy read more often when the log grows while a permit has begun, because a drain may wait for the readings.
     fn follow_permits(&mut self) {
-        let fleet = self.node.fleet();
-        if std::mem::replace(&mut self.hurried_at, fleet.applied()) != fleet.applied()
-            && fleet.permits().values().any(Permit::has_begun)
+        let cluster = self.node.cluster();
+        if std::mem::replace(&mut self.hurried_at, cluster.applied()) != cluster.applied()
+            && cluster.permits().values().any(Permit::has_begun)
         {
             self.hurry.notify_one();
         }
@@ -439,7 +439,7 @@ impl Driver {
             for (name, config) in &self.config.groups {
                 let group = self
                     .node
-                    .fleet()
+                    .cluster()
                     .groups()
                     .get(name)
                     .filter(|_| self.node.agent().has_current_log());
@@ -478,7 +478,7 @@ impl Driver {
                 }
             }
         }
-        self.feed(Input::Store(StoreEvent::Found { staged: found }));
+        self.feed(Input::Store(StoreEvent::Loaded { staged: found }));
     }
 
     /// Sleeps until the next timeout of the node.
@@ -533,14 +533,16 @@ impl Driver {
             Output::Settings(group, offer) => self.means.services.take_offer(&group, offer),
             Output::VisitSite(group, order) => self.visit_site(group, order),
             Output::Measure(measurement) => self.measure(measurement),
-            Output::SeekTwin(addresses) => self.seek_twin(addresses),
+            Output::SearchTwin(addresses) => self.seek_twin(addresses),
             Output::Restart => self.must_restart = true,
-            Output::Answer(request, answer) => self.operations.answered(request, answer),
-            Output::Query { from, number, question } => self.answer_query(from, number, &question),
-            Output::QueryAnswer { from, number, answer } => {
+            Output::Response(request, answer) => self.operations.answered(request, answer),
+            Output::Query { from, number, query: question } => {
+                self.answer_query(from, number, &question)
+            }
+            Output::QueryResponse { from, number, response: answer } => {
                 self.queries.answered(from, number, answer);
             }
-            Output::Note(note) => self.take_note(&note),
+            Output::Diagnostic(note) => self.take_note(&note),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use baton_protocol::node::{Input, Note};
+use baton_protocol::node::{Input, NodeDiagnostic};
 use baton_rollout::agent::releases::StoreEvent;
 
 use super::Driver;
@@ -15,11 +15,11 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 
 impl Driver {
     /// Logs a note of the node, and records whether the mesh has admitted this node.
-    pub(super) fn take_note(&mut self, note: &Note) {
+    pub(super) fn take_note(&mut self, note: &NodeDiagnostic) {
         write(note);
         match note {
-            Note::NotAdmitted { reason } => self.means.contact.refused(reason),
-            Note::Member { name } => {
+            NodeDiagnostic::NotAdmitted { reason } => self.means.contact.refused(reason),
+            NodeDiagnostic::Member { name } => {
                 self.means.contact.admitted();
                 if *name != self.config.name {
                     let wanted = &self.config.name;
@@ -56,7 +56,7 @@ impl Driver {
         let reserve = self.means.room.reserve();
         if self
             .node
-            .fleet()
+            .cluster()
             .groups()
             .values()
             .any(|group| group.active().is_some_and(|rollout| rollout.may_start()))
@@ -96,30 +96,30 @@ impl Driver {
     }
 }
 
-fn write(note: &Note) {
+fn write(note: &NodeDiagnostic) {
     match note {
-        Note::Member { name } => tracing::info!(%name, "member of the mesh"),
-        Note::NotAdmitted { reason } => {
+        NodeDiagnostic::Member { name } => tracing::info!(%name, "member of the mesh"),
+        NodeDiagnostic::NotAdmitted { reason } => {
             tracing::error!(reason, "the mesh does not let this node in")
         }
-        Note::Leader(Some(leader)) => tracing::info!(leader = leader.short(), "leader"),
-        Note::Leader(None) => tracing::warn!("this node knows of no leader"),
-        Note::Misbehaved { node, reason } => {
+        NodeDiagnostic::Leader(Some(leader)) => tracing::info!(leader = leader.short(), "leader"),
+        NodeDiagnostic::Leader(None) => tracing::warn!("this node knows of no leader"),
+        NodeDiagnostic::Misbehaved { node, reason } => {
             tracing::warn!(node = node.short(), reason, "a peer misbehaves");
         }
-        Note::Rollout { group, rollout, phase } => {
+        NodeDiagnostic::Rollout { group, rollout, phase } => {
             tracing::debug!(%group, %rollout, phase, "rollout"); // people get events instead
         }
-        Note::Outlived { by } => tracing::warn!(
+        NodeDiagnostic::Superseded { by } => tracing::warn!(
             incarnation = by.0,
             "the mesh knows a later start of this server than its disk does. Unless a copy of it runs, it takes its place again"
         ),
-        Note::LogStopped { index, level } => tracing::error!(
+        NodeDiagnostic::LogStopped { index, level } => tracing::error!(
             %index,
             %level,
             "this baton is too old for the next entry of the log, and applies no more; its services keep running. Upgrade it"
         ),
-        Note::ControlFailed { reason } => {
+        NodeDiagnostic::VoterFailed { reason } => {
             tracing::error!(
                 reason,
                 "this server stopped voting after an internal error; its services keep running. Restart the daemon"

@@ -9,9 +9,9 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_protocol::node::Input;
 use baton_rollout::agent::visit::real_site::{
-    FILES_MAX, Side, SiteOrder, SiteVisit, VISITED_WITHIN,
+    FILES_MAX, SITE_VISIT_TIMEOUT, ServingRelease, SiteVisitRequest, SiteVisitResult,
 };
-use baton_rollout::agent::visit::{Answer, Kind, Stop, Tour};
+use baton_rollout::agent::visit::{ResourceKind, VisitResponse, VisitResult, VisitedResource};
 
 use super::Driver;
 use crate::site_visitor::visitor;
@@ -32,16 +32,16 @@ const LOGGED_WITHIN: Duration = Duration::from_millis(40);
 struct Errand {
     entrance: Entrance,
     visitor: Visitor,
-    order: SiteOrder,
+    order: SiteVisitRequest,
 }
 
 impl Driver {
     /// Visits the site in front of a group.
-    pub(super) fn visit_site(&self, group: GroupName, order: SiteOrder) {
+    pub(super) fn visit_site(&self, group: GroupName, order: SiteVisitRequest) {
         let (data_dir, name, tell) =
             (self.config.data_dir.clone(), group.clone(), self.tell_gate.clone());
         tokio::spawn(async move {
-            let mut visit = SiteVisit { id: order.id, ..SiteVisit::default() };
+            let mut visit = SiteVisitResult { id: order.id, ..SiteVisitResult::default() };
             let work = async {
                 if let Ok(Found::At(entrance)) =
                     tokio::task::spawn_blocking(move || entrance::find(&data_dir, &name)).await
@@ -49,7 +49,7 @@ impl Driver {
                     Errand { visitor: visitor(&entrance).1, entrance, order }.run(&mut visit).await;
                 }
             };
-            let is_whole = tokio::time::timeout(VISITED_WITHIN, work).await.is_ok();
+            let is_whole = tokio::time::timeout(SITE_VISIT_TIMEOUT, work).await.is_ok();
             let pages = Vec::from_iter(
                 visit
                     .tours
@@ -62,12 +62,12 @@ impl Driver {
     }
 }
 
-fn tour(stops: Vec<Stop>) -> Tour {
-    Tour { stops, ..Tour::default() }
+fn tour(stops: Vec<VisitedResource>) -> VisitResult {
+    VisitResult { stops, ..VisitResult::default() }
 }
 
 impl Errand {
-    async fn run(self, visit: &mut SiteVisit) {
+    async fn run(self, visit: &mut SiteVisitResult) {
         let (is_logged, pages) =
             (matches!(self.entrance.trace, Trace::Logged(_)), [self.entrance.path.clone()]);
         for path in self
@@ -79,7 +79,8 @@ impl Errand {
         {
             // A cache may still have the file of the old release.
             let uncached = format!("{path}?baton={}", self.order.id.1);
-            let (file, answers) = self.traced(self.visitor.open(Kind::Style, &uncached)).await;
+            let (file, answers) =
+                self.traced(self.visitor.open(ResourceKind::Style, &uncached)).await;
             if file.stop.answer.works() && answers.is_some_and(|answers| answers.is_empty()) {
                 visit.own_files.insert(path.clone());
             }
@@ -94,9 +95,9 @@ impl Errand {
             for number in 0..BLIND_TOURS {
                 // Servers take turns, so tours of equal length could all begin at the same one.
                 if number % 2 == 1 {
-                    self.visitor.open(Kind::Page, &self.entrance.path).await;
+                    self.visitor.open(ResourceKind::Page, &self.entrance.path).await;
                 }
-                visit.tours.push((Side::Unknown, tour(self.visitor.visit(&pages).await)));
+                visit.tours.push((ServingRelease::Unknown, tour(self.visitor.visit(&pages).await)));
             }
         }
         if self.entrance.trace == Trace::Counted {
@@ -109,16 +110,16 @@ impl Errand {
         }
     }
 
-    async fn seek_both(&self, visit: &mut SiteVisit) {
+    async fn seek_both(&self, visit: &mut SiteVisitResult) {
         let instances: usize = self.order.sides.values().map(BTreeSet::len).sum();
         for _ in 0..(TRIES_EACH * instances).min(TRIES_MAX) {
             let (page, answers) =
-                self.traced(self.visitor.open(Kind::Page, &self.entrance.path)).await;
+                self.traced(self.visitor.open(ResourceKind::Page, &self.entrance.path)).await;
             let Some(answers) = answers else { continue };
-            let is_new = |side: &Side| visit.tours.iter().all(|(known, _)| known != side);
+            let is_new = |side: &ServingRelease| visit.tours.iter().all(|(known, _)| known != side);
             // nginx may have tried both releases. Redirects that end in a loop may have met both.
             let Some(side) = self.side_of(answers.iter()).filter(is_new) else {
-                if matches!(page.stop.answer, Answer::Silence(_)) && answers.is_empty() {
+                if matches!(page.stop.answer, VisitResponse::Silence(_)) && answers.is_empty() {
                     return;
                 }
                 continue;
@@ -127,7 +128,7 @@ impl Errand {
             let Some(answers) = answers else { continue };
             // The other release need not have the files of this one.
             stops.retain(|stop| {
-                stop.kind == Kind::Page
+                stop.kind == ResourceKind::Page
                     || self
                         .side_of(answers.iter().filter(|(path, _)| stop.path.starts_with(path)))
                         .is_none_or(|asked| asked == side)
@@ -140,7 +141,10 @@ impl Errand {
     }
 
     /// Returns the release that has given all these answers.
-    fn side_of<'a>(&self, answers: impl Iterator<Item = &'a (String, SocketAddr)>) -> Option<Side> {
+    fn side_of<'a>(
+        &self,
+        answers: impl Iterator<Item = &'a (String, SocketAddr)>,
+    ) -> Option<ServingRelease> {
         let servers = answers.map(|(_, server)| *server).collect_set();
         self.order
             .sides

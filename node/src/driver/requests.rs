@@ -6,7 +6,7 @@ use baton_base::codec;
 use baton_base::id::{NodeId, RequestId};
 use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
 use baton_base::time::Instant;
-use baton_protocol::node::{Answer, Failure, Input, Node};
+use baton_protocol::node::{Input, Node, OperationError, OperationResponse};
 use baton_protocol::wire::Message;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
@@ -35,12 +35,15 @@ pub enum QueryReply {
 #[derive(Default)]
 pub(super) struct Operations {
     last: RequestId,
-    waiting: BTreeMap<RequestId, oneshot::Sender<Result<Answer, Failure>>>,
+    waiting: BTreeMap<RequestId, oneshot::Sender<Result<OperationResponse, OperationError>>>,
 }
 
 impl Operations {
     /// Remembers who waits for an answer, and returns the id of the request.
-    fn add(&mut self, answer: oneshot::Sender<Result<Answer, Failure>>) -> RequestId {
+    fn add(
+        &mut self,
+        answer: oneshot::Sender<Result<OperationResponse, OperationError>>,
+    ) -> RequestId {
         self.last = self.last.next();
         self.waiting.insert(self.last, answer);
         self.last
@@ -52,7 +55,11 @@ impl Operations {
     }
 
     /// Delivers the answer to a request.
-    pub(super) fn answered(&mut self, request: RequestId, answer: Result<Answer, Failure>) {
+    pub(super) fn answered(
+        &mut self,
+        request: RequestId,
+        answer: Result<OperationResponse, OperationError>,
+    ) {
         if let Some(waiting) = self.waiting.remove(&request) {
             let _ = waiting.send(answer);
         }

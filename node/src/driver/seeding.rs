@@ -13,7 +13,7 @@ use baton_release::header::ReadHeader as _;
 use baton_release::portion::{Portion, PortionEvent};
 use baton_release::trust::release::{self, ReleaseError};
 use baton_rollout::agent::releases::StoreEvent;
-use baton_rollout::fleet::event::Refusal;
+use baton_rollout::cluster::event::CommandRejection;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Driver;
@@ -120,8 +120,8 @@ impl Driver {
             publisher: self.means.publisher.clone(),
             node: self.node.id(),
             mesh: self.node.config().mesh,
-            level: self.node.fleet().level(),
-            credentials: self.node.fleet().credentials().clone(),
+            level: self.node.cluster().level(),
+            credentials: self.node.cluster().credentials().clone(),
             known: self.known_releases(),
             engines: Engines::of(&self.config),
             units: self.config.groups.values().map(|group| group.unit.clone()).collect(),
@@ -133,15 +133,15 @@ impl Driver {
     /// Asks for the removal of a release that is only kept for rollbacks, for example. Returns whether one was
     /// removed.
     fn make_room(&mut self, missing: u64) -> bool {
-        let releases = |node: &Node| node.agent().library().releases().count();
+        let releases = |node: &Node| node.agent().release_manager().releases().count();
         let before = releases(&self.node);
         self.feed(Input::Store(StoreEvent::NoRoomToSeed { missing }));
         releases(&self.node) < before
     }
 
     fn known_releases(&self) -> Vec<SignedHeader> {
-        let registered = self.node.fleet().releases().values().map(|it| it.signed.clone());
-        let here = self.node.agent().library().headers().map(|(signed, _)| signed.clone());
+        let registered = self.node.cluster().releases().values().map(|it| it.signed.clone());
+        let here = self.node.agent().release_manager().headers().map(|(signed, _)| signed.clone());
         registered.chain(here).collect()
     }
 
@@ -208,7 +208,7 @@ impl SeedContext {
         if needed <= present {
             return Ok(());
         }
-        let refusal = Refusal::NeedsLevel { needed, present };
+        let refusal = CommandRejection::NeedsLevel { needed, present };
         Err(SeedError::Source(format!("the baton.toml of the release uses newer keys: {refusal}")))
     }
 
@@ -304,7 +304,7 @@ impl SeedContext {
             portioned
                 .get()
                 .into_iter()
-                .for_each(|it| tell(StoreEvent::Portion(PortionEvent::Ended(it.clone()))))
+                .for_each(|it| tell(StoreEvent::Portion(PortionEvent::ReadFinished(it.clone()))))
         };
         let outlet = Outlet { seed: self.node, signer: publisher, send };
         let packed = self.store.pack_and_offer(&request, note, Some(outlet), &|packed| {

@@ -8,7 +8,7 @@ use baton_base::id::{NodeId, ReleaseId};
 use baton_mesh::swarm::{ObjectId, ReleasePart};
 use baton_release::manifest::Manifest;
 use baton_release::portion::{PortionCommand, PortionEvent};
-use baton_rollout::agent::releases::{CheckScope, Contents, StoreCommand, StoreEvent};
+use baton_rollout::agent::releases::{CheckScope, ManifestContents, StoreCommand, StoreEvent};
 use tokio::sync::mpsc;
 
 use baton_files::error::StoreError;
@@ -98,7 +98,7 @@ fn start_checker(
 pub(super) fn damage(store: &Store, release: ReleaseId, scope: CheckScope) -> Option<String> {
     let damaged = match scope {
         CheckScope::All => store.check(release),
-        CheckScope::Doubtful => store.check_doubtful(release),
+        CheckScope::Unverified => store.check_doubtful(release),
     };
     match damaged.as_deref() {
         Ok([]) => None,
@@ -189,12 +189,15 @@ fn failed(release: ReleaseId, error: &StoreError) -> StoreEvent {
 }
 
 /// Returns what the node needs to know of a release's manifest.
-pub(super) fn contents(store: &Store, release: ReleaseId) -> Result<Contents, StoreError> {
+pub(super) fn contents(store: &Store, release: ReleaseId) -> Result<ManifestContents, StoreError> {
     store.manifest(release).map(|manifest| contents_of(&manifest))
 }
 
-pub(super) fn contents_of(manifest: &Manifest) -> Contents {
-    Contents { chunks: manifest.unique_chunks().into(), service: manifest.service().cloned() }
+pub(super) fn contents_of(manifest: &Manifest) -> ManifestContents {
+    ManifestContents {
+        chunks: manifest.unique_chunks().into(),
+        service: manifest.service().cloned(),
+    }
 }
 
 fn prepare(store: &Store, engines: &Engines, release: ReleaseId) -> Result<StoreEvent, StoreError> {

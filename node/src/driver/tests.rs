@@ -47,7 +47,7 @@ async fn live(data_dir: &Path) -> Result<(), NodeError> {
         }
     };
     let leads = async {
-        while handle.look(|node, _| node.leads()).await != Some(true) {
+        while handle.look(|node, _| node.is_leader()).await != Some(true) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };

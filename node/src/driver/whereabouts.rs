@@ -117,7 +117,7 @@ impl Driver {
                     "a copy of this server runs at {twin}, and the mesh takes it for this one. On the copy: systemctl disable --now baton"
                 );
             }
-            let _ = tell.send(Input::TwinSought { is_found: twin.is_some() }).await;
+            let _ = tell.send(Input::TwinSearchDone { is_found: twin.is_some() }).await;
         });
     }
 }

@@ -6,8 +6,8 @@ use baton_base::id::GroupName;
 use baton_protocol::node::Input;
 use baton_rollout::agent::jobs::JobAction;
 use baton_rollout::agent::task::TaskAction;
-use baton_rollout::agent::worker_orders::WorkerOrder;
-use baton_rollout::fleet::suspension::{Closure, SiteClosure};
+use baton_rollout::agent::worker_limits::WorkerLimits;
+use baton_rollout::cluster::suspension::{ClosureReport, SiteClosure};
 use baton_rollout::slot::Slot;
 
 use super::{Driver, active_slot};
@@ -60,10 +60,10 @@ impl Driver {
     }
 
     /// Tells the node how far its balancer has closed the sites of a group. baton closes none of HAProxy.
-    pub(super) fn take_closure(&mut self, group: &GroupName, closure: Option<Closure>) {
+    pub(super) fn take_closure(&mut self, group: &GroupName, closure: Option<ClosureReport>) {
         let behind_haproxy = self
             .node
-            .fleet()
+            .cluster()
             .groups()
             .get(group)
             .filter(|_| self.config.balancer.backends.contains_key(group));
@@ -75,7 +75,7 @@ impl Driver {
     }
 
     /// Stops the workers that an order forbids.
-    pub(super) fn limit_workers(&self, group: GroupName, order: WorkerOrder) {
+    pub(super) fn limit_workers(&self, group: GroupName, order: WorkerLimits) {
         let (work, tell) =
             (self.means.services.limit_workers(&group, order), self.tell_result.clone());
         tokio::spawn(async move {
@@ -86,7 +86,7 @@ impl Driver {
 
     /// Stops the service of a removed group for good.
     pub(super) fn clear(&mut self, group: GroupName) {
-        let instances = Slot::BOTH.map(|slot| self.instances.remove(&slot.of(&group)));
+        let instances = Slot::BOTH.map(|slot| self.instances.remove(&slot.with_name(&group)));
         self.in_background(move |services| async move {
             // An instance may be in the middle of a start, and would write its unit again.
             for instance in instances.into_iter().flatten() {

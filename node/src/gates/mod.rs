@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId, NodeName, Version};
 use baton_mesh::membership::NodeAddress;
+use baton_rollout::agent::address_choice::AddressPreference;
 use baton_rollout::agent::gates::GateResult;
-use baton_rollout::agent::listing::host_of;
-use baton_rollout::agent::reach::Claim;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::group::Ports;
-use baton_rollout::fleet::rollout::Rollout;
+use baton_rollout::agent::server_list::host_of;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::group::Ports;
+use baton_rollout::cluster::rollout::Rollout;
 use futures::future::join_all;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -59,9 +59,9 @@ pub(crate) struct Server {
 
 impl Subject {
     /// Returns the release that is rolled out on a group. Without a rollout, the first server stands for those that have it.
-    pub(crate) fn of(fleet: &Fleet, group: &GroupName, window: Duration) -> Self {
+    pub(crate) fn of(cluster: &ClusterState, group: &GroupName, window: Duration) -> Self {
         let server = |node: NodeId| {
-            let member = fleet.members().get(&node)?;
+            let member = cluster.members().get(&node)?;
             let addresses = member.addresses.iter().map(NodeAddress::to_string).collect();
             Some(Server { name: member.name.clone(), addresses })
         };
@@ -70,26 +70,34 @@ impl Subject {
             servers.sort_by(|a, b| a.name.cmp(&b.name));
             servers
         };
-        let (updated, others) = fleet.updated_and_others(group);
+        let (updated, others) = cluster.updated_and_others(group);
         let (mut updated, mut others) = (servers(updated), servers(others));
         if updated.is_empty() && !others.is_empty() {
             updated.push(others.remove(0));
         }
-        let active = fleet.groups().get(group).and_then(Group::active);
-        let release = active.and_then(|rollout| fleet.releases().get(&rollout.release));
+        let active = cluster.groups().get(group).and_then(Group::active);
+        let release = active.and_then(|rollout| cluster.releases().get(&rollout.release));
         let version = release.map(|release| release.header.version.clone());
-        Self { group: group.clone(), version, updated, others, green: green(fleet, group), window }
+        Self {
+            group: group.clone(),
+            version,
+            updated,
+            others,
+            green: green(cluster, group),
+            window,
+        }
     }
 }
 
 /// Returns the green instances of a group.
-fn green(fleet: &Fleet, name: &GroupName) -> Vec<Green> {
-    let group = fleet.groups().get(name).filter(|it| it.active().is_some_and(Rollout::prepares));
+fn green(cluster: &ClusterState, name: &GroupName) -> Vec<Green> {
+    let group =
+        cluster.groups().get(name).filter(|it| it.active().is_some_and(Rollout::is_preparing));
     let Some(group) = group else { return Vec::new() };
     let green = |node: NodeId| {
         let member = group.members.get(&node).filter(|member| member.prepared)?;
-        let announced = fleet.members().get(&node)?.addresses.clone();
-        Some(Green { node, announced, port: member.ports.of(member.green_slot)? })
+        let announced = cluster.members().get(&node)?.addresses.clone();
+        Some(Green { node, announced, port: member.ports.for_slot(member.green_slot)? })
     };
     group.counted().filter_map(green).collect()
 }
@@ -99,7 +107,9 @@ impl Green {
     async fn address(&self) -> Option<String> {
         let announced = self.announced.iter().map(NodeAddress::as_str).collect();
         let ports = Ports { service: Some(self.port), ..Ports::default() };
-        let at = Target { node: self.node, announced, ports }.choose(None, Claim::Stays).await;
+        let at = Target { node: self.node, announced, ports }
+            .choose(None, AddressPreference::KeepCurrent)
+            .await;
         Some(format!("{}:{}", host_of(self.announced.get(at)?.as_str()), self.port))
     }
 }

@@ -6,7 +6,7 @@ use baton_base::codec;
 use baton_base::id::{GroupName, KeyId, LogIndex};
 use baton_mesh::trust::credential::Credential;
 use baton_protocol::node::Node;
-use baton_rollout::fleet::build_call::BuildCall;
+use baton_rollout::cluster::build_request::SignedBuildRequest;
 use serde::Serialize;
 
 use baton_api::build_job::{BuildMessage, JobId, OFFERED_MAX, Step};
@@ -32,18 +32,23 @@ pub(super) fn check(
     frame: &[u8],
     this: &Node,
 ) -> impl FnOnce(&Config) -> (LogIndex, BuildMessage) + use<> {
-    let granted = codec::decode(frame).map_err(Failed::refused).and_then(|call: BuildCall| {
-        let key =
-            this.fleet().check_build_call(clock::wall(), this.id(), &call).map_err(|refusal| {
-                // A daemon that has just started may not know the rights of a new key yet, so the command tries again.
-                let failed =
-                    if this.agent().has_current_log() { Failed::refused } else { Failed::error };
-                failed(baton_api::with_todays_names(refusal))
-            })?;
-        let variables = this.compare_builds(&call.group).keys();
-        Ok(Granted { key, group: call.group, body: call.body, variables })
-    });
-    let applied = this.fleet().applied();
+    let granted =
+        codec::decode(frame).map_err(Failed::refused).and_then(|call: SignedBuildRequest| {
+            let key = this.cluster().check_build_request(clock::wall(), this.id(), &call).map_err(
+                |refusal| {
+                    // A daemon that has just started may not know the rights of a new key yet, so the command tries again.
+                    let failed = if this.agent().has_current_log() {
+                        Failed::refused
+                    } else {
+                        Failed::error
+                    };
+                    failed(baton_api::with_todays_names(refusal))
+                },
+            )?;
+            let variables = this.compare_builds(&call.group).keys();
+            Ok(Granted { key, group: call.group, body: call.body, variables })
+        });
+    let applied = this.cluster().applied();
     move |config| {
         let answer = granted.and_then(|granted| granted.answer(config));
         (applied, answer.unwrap_or_else(|failed| encoded::<()>(Err(failed))))

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId};
 use baton_protocol::node::Node;
-use baton_rollout::fleet::build_call::BuildRefusal;
-use baton_rollout::fleet::settings::BuildVariables;
+use baton_rollout::cluster::build_request::BuildRejection;
+use baton_rollout::cluster::settings::BuildVariables;
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;
@@ -48,14 +48,14 @@ pub(crate) async fn inputs(
 ) -> Result<Option<Inputs>, Problem> {
     let name = group.clone();
     let known = node.look(move |this, _| {
-        let fleet = this.fleet();
-        let builder = fleet.builder_of(&name)?;
-        let servers = Vec::from_iter(fleet.groups().get(&name)?.members.keys().copied());
+        let cluster = this.cluster();
+        let builder = cluster.builder_of(&name)?;
+        let servers = Vec::from_iter(cluster.groups().get(&name)?.members.keys().copied());
         Some((builder != this.id(), servers, this.build_variables(&name)))
     });
     let Some((is_other, servers, own)) = known.await.flatten() else { return Ok(None) };
     if is_other {
-        return Err(Problem::refused(BuildRefusal::OtherServer(group.clone())));
+        return Err(Problem::refused(BuildRejection::OtherServer(group.clone())));
     }
     // A server may not have the last change yet, or not its key.
     let is_current = |Inputs { variables, .. }: &Inputs| {

@@ -18,7 +18,7 @@ const PLACES_MAX: usize = 100;
 /// Asks a server. For one that is silent, or has an older baton, returns the paths that its groups keep. `None` if there is no such server.
 pub(crate) async fn of(node: &NodeHandle, name: NodeName) -> Option<ServerData> {
     let found = node.look(move |this, _| {
-        this.fleet().members().iter().find(|(_, it)| it.name == name).map(|(id, _)| *id)
+        this.cluster().members().iter().find(|(_, it)| it.name == name).map(|(id, _)| *id)
     });
     let id = found.await??;
     let answer = node.ask(id, Query::Data.encode(), ANSWERS_WITHIN).await;
@@ -32,7 +32,7 @@ pub(crate) async fn of(node: &NodeHandle, name: NodeName) -> Option<ServerData> 
 
 async fn expected(node: &NodeHandle, id: NodeId) -> Option<Vec<String>> {
     let groups = node.look(move |this, _| {
-        let own = this.fleet().groups().iter().filter(|(_, it)| it.members.contains_key(&id));
+        let own = this.cluster().groups().iter().filter(|(_, it)| it.members.contains_key(&id));
         Vec::from_iter(own.map(|(name, it)| {
             (name.clone(), it.settings.definition.clone().unwrap_or_default().layout, it.stable)
         }))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
-use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::cluster::settings::definition::GroupKind;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +62,7 @@ pub(super) async fn add_to(
 ) {
     let name = group.clone();
     let known = node.look(move |this, _| {
-        let group = this.fleet().groups().get(&name)?;
+        let group = this.cluster().groups().get(&name)?;
         Some((group.protects_databases, group.settings.definition.clone().unwrap_or_default()))
     });
     let Some((protects, definition)) = known.await.flatten() else { return };

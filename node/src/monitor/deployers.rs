@@ -25,12 +25,13 @@ pub(super) fn key_in(data_dir: &Path) -> Option<KeyId> {
 /// Asks the servers to which this one is connected.
 pub(crate) async fn of(node: &NodeHandle) -> Deployers {
     let known = node.look(|this, _| {
-        let (fleet, now) = (this.fleet(), baton_host::clock::wall());
+        let (cluster, now) = (this.cluster(), baton_host::clock::wall());
         let is_near = |id| id == this.id() || this.connected().any(|it| it == id);
-        let servers = fleet.members().iter().filter(|(_, it)| !it.has_left);
+        let servers = cluster.members().iter().filter(|(_, it)| !it.has_left);
         let servers =
             servers.map(|(id, it)| (is_near(*id).then_some(*id), it.name.to_string(), it.role));
-        let void = fleet.credentials().iter().filter(|it| it.is_revoked() || it.is_expired_at(now));
+        let void =
+            cluster.credentials().iter().filter(|it| it.is_revoked() || it.is_expired_at(now));
         (Vec::from_iter(servers), Vec::from_iter(void.map(|it| it.key)))
     });
     let (servers, void) = known.await.unwrap_or_default();

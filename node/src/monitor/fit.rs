@@ -13,10 +13,10 @@ use baton_host::nginx::site_settings::Hop;
 use baton_host::preparation_records::Unfinished;
 use baton_host::{site, tcp_table};
 use baton_protocol::node::Node;
-use baton_rollout::fleet::document::ports::of_slots;
-use baton_rollout::fleet::document::preview::ServerFit;
-use baton_rollout::fleet::group::Ports;
-use baton_rollout::fleet::settings::definition::{Definition, GroupKind, LocalDefinition};
+use baton_rollout::cluster::document::ports::slot_ports;
+use baton_rollout::cluster::document::preview::ServerPreflight;
+use baton_rollout::cluster::group::Ports;
+use baton_rollout::cluster::settings::definition::{GroupDefinition, GroupKind, LocalDefinition};
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,7 @@ const AT_ONCE_MAX: usize = 32;
 #[serde(deny_unknown_fields)]
 pub(crate) struct Question {
     pub(crate) fit_for: GroupName,
-    pub(crate) definition: Definition,
+    pub(crate) definition: GroupDefinition,
 }
 
 impl Question {
@@ -46,7 +46,7 @@ impl Question {
         node: &NodeHandle,
         servers: BTreeSet<NodeId>,
         patience: Duration,
-    ) -> BTreeMap<NodeId, ServerFit> {
+    ) -> BTreeMap<NodeId, ServerPreflight> {
         let question = &Query::Fit(Box::new(self)).encode();
         let began = std::time::Instant::now();
         let answers = stream::iter(servers).map(|server| async move {
@@ -67,9 +67,9 @@ impl Question {
         node: &Node,
         now: Instant,
         config: Arc<Config>,
-    ) -> impl Future<Output = Option<ServerFit>> + use<> {
+    ) -> impl Future<Output = Option<ServerPreflight>> + use<> {
         let (own, group, new) =
-            (node.id(), node.fleet().groups().get(&self.fit_for), &self.definition);
+            (node.id(), node.cluster().groups().get(&self.fit_for), &self.definition);
         let old = group.and_then(|group| group.settings.definition.clone()).unwrap_or_default();
         let leaves = old.servers.contains(&own) && !new.servers.contains(&own);
         let serves = new.servers.contains(&own)
@@ -93,12 +93,12 @@ impl Question {
             };
             let fit =
                 tokio::task::spawn_blocking(move || self.look(&config, role)).await.ok()??;
-            is_current.then_some(ServerFit { slot, data, ..fit })
+            is_current.then_some(ServerPreflight { slot, data, ..fit })
         }
     }
 
     /// Blocks.
-    fn look(&self, config: &Config, (serves, balances): (bool, bool)) -> Option<ServerFit> {
+    fn look(&self, config: &Config, (serves, balances): (bool, bool)) -> Option<ServerPreflight> {
         let Self { fit_for: group, definition } = self;
         // A preparation writes node.toml, which the daemon reads only with the order.
         let mut sources = baton_service::adopted::changes::config_here(&config.data_dir)
@@ -135,21 +135,21 @@ impl Question {
                 .all(|hop| hop.differing(group, &definition.site).is_empty()),
             !Unfinished::path(group).exists(),
         ];
-        Some(ServerFit {
+        Some(ServerPreflight {
             ports,
             listening: listening
-                .filter(|port| of_slots(ports).contains(&Some(*port)))
+                .filter(|port| slot_ports(ports).contains(&Some(*port)))
                 .collect_set(),
             is_prepared: !checks.contains(&false),
             is_adopted: settings.unit.is_adopted(),
             is_bare: balances && baton_balancer::invitation::is_bare(group),
-            ..ServerFit::default()
+            ..ServerPreflight::default()
         })
     }
 }
 
 /// Returns the places of a server's nginx, given whether it serves a group and whether it balances it.
-pub(super) fn hops(definition: &Definition, role: (bool, bool)) -> Vec<Hop> {
+pub(super) fn hops(definition: &GroupDefinition, role: (bool, bool)) -> Vec<Hop> {
     Hop::all(
         definition.layout.kind,
         (definition.has_balancer_site(), definition.behind.is_some()),

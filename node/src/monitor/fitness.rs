@@ -38,8 +38,8 @@ type Answers = BTreeMap<String, Fitness>;
 impl Known {
     async fn of(node: &NodeHandle, name: GroupName) -> Option<Self> {
         let known = node.look(move |this, _| {
-            let (fleet, group) = (this.fleet(), this.fleet().groups().get(&name)?);
-            let servers = group.members.keys().map(|id| (*id, fleet.called(*id))).collect();
+            let (cluster, group) = (this.cluster(), this.cluster().groups().get(&name)?);
+            let servers = group.members.keys().map(|id| (*id, cluster.node_name(*id))).collect();
             let only_server = group
                 .counted()
                 .next()
@@ -47,7 +47,7 @@ impl Known {
             Some(Self {
                 only_server,
                 name,
-                level: fleet.level(),
+                level: cluster.level(),
                 wishes: Wishes::of(group),
                 release: group.stable,
                 servers,

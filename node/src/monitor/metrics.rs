@@ -11,7 +11,7 @@ use baton_base::id::GroupName;
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_rollout::agent::report::ServiceReport;
-use baton_rollout::agent::requests::RequestCount;
+use baton_rollout::agent::request_counts::RequestCount;
 use baton_rollout::monitor::event::EventKind;
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TEXT_FORMAT, TextEncoder};
 
@@ -80,8 +80,8 @@ fn own(this: &Node, now: Instant) -> Own {
     let services = this.agent().report(now).services;
     let transfers = view::transfers(this).into_iter().filter(|it| !it.staged);
     Own {
-        leads: this.leads(),
-        votes: this.fleet().votes(this.id()),
+        leads: this.is_leader(),
+        votes: this.cluster().is_voter(this.id()),
         services,
         bytes_to_fetch: transfers.map(|it| it.bytes_total.saturating_sub(it.bytes_have)).sum(),
         ..Own::default()

@@ -33,7 +33,7 @@ impl Question {
 
 /// Returns the needs of the release that a group runs, as far as this node has its files.
 pub(crate) async fn of_group(node: &NodeHandle, group: GroupName) -> Option<Demands> {
-    let release = node.look(move |this, _| this.fleet().groups().get(&group)?.stable).await??;
+    let release = node.look(move |this, _| this.cluster().groups().get(&group)?.stable).await??;
     let store = node.store();
     let read = move || {
         Some(demands::of_release(
@@ -54,9 +54,9 @@ pub(crate) async fn ask(
     let wanted = names.clone();
     let servers = node.look(move |this, _| {
         let is_in = |id: &NodeId| {
-            this.fleet().groups().get(&group).is_some_and(|it| it.members.contains_key(id))
+            this.cluster().groups().get(&group).is_some_and(|it| it.members.contains_key(id))
         };
-        let all = this.fleet().members().iter().map(|(id, it)| (*id, it.name.to_string()));
+        let all = this.cluster().members().iter().map(|(id, it)| (*id, it.name.to_string()));
         Vec::from_iter(all.filter(|(id, name)| wanted.contains(name) || is_in(id)))
     });
     let servers = servers.await.filter(|_| needs != Demands::default()).unwrap_or_default();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_protocol::node::Node;
-use baton_rollout::fleet::output_pass::OutputPass;
+use baton_rollout::cluster::log_access::LogAccessPass;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -29,7 +29,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(8);
 pub(crate) struct Question {
     output_of: GroupName,
     query: OutputQuery,
-    pass: Option<OutputPass>,
+    pass: Option<LogAccessPass>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -53,7 +53,7 @@ impl Question {
         let encoded = |answer: Answer| serde_json::to_vec(&answer).unwrap_or_default();
         if from != this.id()
             && let Err(refusal) =
-                this.fleet().check_output_pass(clock::wall(), from, &group, pass.as_ref())
+                this.cluster().check_log_access(clock::wall(), from, &group, pass.as_ref())
         {
             return QueryReply::Now(encoded(Answer::Forbidden(baton_api::with_todays_names(
                 refusal,
@@ -76,13 +76,13 @@ pub(crate) async fn page(
     server: NodeName,
     group: GroupName,
     query: OutputQuery,
-    pass: Option<OutputPass>,
+    pass: Option<LogAccessPass>,
 ) -> Result<OutputPage, Problem> {
     output::check(&query).map_err(Problem::refused)?;
     let name = server.clone();
     let asked = handle.look(move |this, _| {
-        let (node, _) = this.fleet().members().iter().find(|(_, it)| it.name == name)?;
-        let own = || Some(OutputPass::sign(this.config().operator.as_ref()?, this.id(), &group));
+        let (node, _) = this.cluster().members().iter().find(|(_, it)| it.name == name)?;
+        let own = || Some(LogAccessPass::sign(this.config().operator.as_ref()?, this.id(), &group));
         let pass = pass.or_else(own);
         Some((*node, Question { output_of: group, query, pass }))
     });

@@ -30,7 +30,7 @@ pub(crate) async fn overview(monitor: &Monitor) -> Result<Overview, Problem> {
 async fn survey(monitor: &Monitor) -> Survey {
     let of_leader = monitor.node.ask_leader(&SurveyQuery::LastSurvey).await;
     let mut survey: Survey = of_leader.unwrap_or_else(|| monitor.board.survey.borrow().clone());
-    let here = monitor.node.look(|this, _| this.fleet().called(this.id())).await;
+    let here = monitor.node.look(|this, _| this.cluster().node_name(this.id())).await;
     if let Some(own) = survey.health.nodes.iter_mut().find(|node| Some(&node.node) == here.as_ref())
     {
         (own.undelivered, own.notification_errors) =

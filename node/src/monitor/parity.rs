@@ -6,9 +6,11 @@ use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_host::line_files;
 use baton_protocol::node::{Node, Operation};
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::settings::lines::Lines;
-use baton_rollout::fleet::settings::newcomers::{Lack, Parity, ParityReport};
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::settings::consistency::{
+    Consistency, ConsistencyReport, Inconsistency,
+};
+use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 use futures::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -29,9 +31,9 @@ const OTHERS_MAX: usize = 3;
 
 struct Comparison {
     /// State of the log.
-    known: ParityReport,
+    known: ConsistencyReport,
     /// Lines that this server must have; `None` if it cannot read them.
-    lines: Option<Lines>,
+    lines: Option<ConfigSnippets>,
     others: Vec<NodeId>,
     level: Level,
     /// Addresses of the others' services, and the paths of `persist`, if the leader has found that none of them serves.
@@ -50,7 +52,10 @@ pub(super) async fn report(node: NodeHandle) {
             if let Some(parity) = parity.filter(|parity| *parity != comparison.known.parity) {
                 // The next look repeats a report that has not reached the log.
                 let _ = node
-                    .operate(Operation::ReportParity(ParityReport { parity, ..comparison.known }))
+                    .operate(Operation::ReportConsistency(ConsistencyReport {
+                        parity,
+                        ..comparison.known
+                    }))
                     .await;
             }
         }
@@ -60,16 +65,19 @@ pub(super) async fn report(node: NodeHandle) {
 
 impl Comparison {
     fn due(this: &Node) -> Vec<Self> {
-        let (fleet, node) = (this.fleet(), this.id());
-        let due = fleet.groups().iter().filter_map(|(name, group)| {
-            let (parity, parts) = (Parity::Lacks(fleet.lack(group, node)?), group.line_parts(node));
+        let (cluster, node) = (this.cluster(), this.id());
+        let due = cluster.groups().iter().filter_map(|(name, group)| {
+            let (parity, parts) = (
+                Consistency::Lacks(cluster.inconsistency(group, node)?),
+                group.snippet_targets(node),
+            );
             let key = group.settings.lines.as_ref().map(|lines| lines.key);
             let mut others = Vec::from_iter(group.counted().filter(|_| group.may_share_storage()));
             others
                 .sort_by_cached_key(|other| this.connected().all(|connected| connected != *other));
             others.truncate(OTHERS_MAX);
             Some(Self {
-                known: ParityReport {
+                known: ConsistencyReport {
                     group: name.clone(),
                     node,
                     lines: key,
@@ -77,13 +85,13 @@ impl Comparison {
                     person: String::new(),
                 },
                 lines: if parts.is_empty() {
-                    Some(Lines::default())
+                    Some(ConfigSnippets::default())
                 } else {
-                    this.lines(name).map(|lines| lines.only(&parts))
+                    this.snippets(name).map(|lines| lines.for_targets(&parts))
                 },
                 others,
-                level: fleet.level(),
-                last_check: group.needs(node).then(|| {
+                level: cluster.level(),
+                last_check: group.is_only_candidate(node).then(|| {
                     let persist = group
                         .settings
                         .definition
@@ -97,19 +105,19 @@ impl Comparison {
     }
 
     /// Returns `None` if another look may know more.
-    async fn result(&self, node: &NodeHandle, is_early: bool) -> Option<Parity> {
+    async fn result(&self, node: &NodeHandle, is_early: bool) -> Option<Consistency> {
         let Some(lines) = self.lines.clone() else {
-            return (!is_early).then_some(Parity::Lacks(Lack::Lines));
+            return (!is_early).then_some(Consistency::Lacks(Inconsistency::Lines));
         };
         let group = self.known.group.clone();
         if !tokio::task::spawn_blocking(move || line_files::are_in_force(&group, &lines))
             .await
             .ok()?
         {
-            return Some(Parity::Lacks(Lack::Lines));
+            return Some(Consistency::Lacks(Inconsistency::Lines));
         }
         if self.others.is_empty() {
-            return Some(Parity::Equal);
+            return Some(Consistency::Equal);
         }
         if let Some((addresses, paths)) = &self.last_check {
             // A service goes on without its daemon, and the leader cannot always see that.
@@ -117,25 +125,28 @@ impl Comparison {
             let attempts = join_all(Vec::from_iter(addresses.iter().cloned().map(connect))).await;
             let is_served = attempts.iter().any(|attempt| matches!(attempt, Ok(Ok(_))));
             return Some(if is_served {
-                Parity::Lacks(Lack::Files(paths.clone()))
+                Consistency::Lacks(Inconsistency::Files(paths.clone()))
             } else {
-                Parity::Equal
+                Consistency::Equal
             });
         }
         // The silence of the others ends no lack that is known. For files, the leader ends it once no other server serves.
         let waits = is_early
-            || matches!(self.known.parity, Parity::Lacks(Lack::Storage(_) | Lack::Files(_)));
+            || matches!(
+                self.known.parity,
+                Consistency::Lacks(Inconsistency::Storage(_) | Inconsistency::Files(_))
+            );
         let (group, new) = (&self.known.group, self.known.node);
         let found = match (
             storage::compare(node, group, new, &self.others).await,
             self.others.as_slice(),
         ) {
-            (None | Some(Parity::Equal), [only]) if self.level >= Level::SEVENTH => {
+            (None | Some(Consistency::Equal), [only]) if self.level >= Level::SEVENTH => {
                 storage::compare_with_only(node, group, new, *only).await
             }
             (found, _) => found,
         };
-        found.or((!waits).then_some(Parity::Equal))
+        found.or((!waits).then_some(Consistency::Equal))
     }
 }
 
@@ -145,14 +156,15 @@ fn unreported_services(this: &Node, group: &Group) -> Vec<String> {
     for node in group.counted().filter(|node| this.connected().all(|connected| connected != *node))
     {
         let (Some(server), Some(member)) =
-            (this.fleet().members().get(&node), group.members.get(&node))
+            (this.cluster().members().get(&node), group.members.get(&node))
         else {
             continue;
         };
         for (host, _) in
             server.addresses.iter().filter_map(|address| address.as_str().rsplit_once(':'))
         {
-            let ports = member.ports.balanced().filter_map(|slot| member.ports.of(slot));
+            let ports =
+                member.ports.balanced_slots().filter_map(|slot| member.ports.for_slot(slot));
             addresses.extend(ports.map(|port| format!("{host}:{port}")));
         }
     }

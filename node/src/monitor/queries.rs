@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use baton_base::id::NodeId;
-use baton_rollout::monitor::claims::{Claim, Claims, Turn};
-use baton_spec::intended::Intended;
+use baton_rollout::monitor::claims::{ClaimResponse, Claims, NotificationClaim};
+use baton_spec::intended::IntendedResponses;
 use futures::future::join_all;
 use tokio::sync::Semaphore;
 
@@ -47,10 +47,10 @@ pub(crate) fn answerer(config: Config, board: Arc<Board>) -> AnswerQuery {
             Query::BuildInputs(question) => {
                 QueryReply::Now(question.answer(from, node, &config).unwrap_or_default())
             }
-            Query::Claim(claim) if node.leads() => {
-                QueryReply::Now(json(&claims.answer(now, claim)))
+            Query::Claim(claim) if node.is_leader() => {
+                QueryReply::Now(json(&claims.handle(now, claim)))
             }
-            Query::Survey(SurveyQuery::LastSurvey) if node.leads() => {
+            Query::Survey(SurveyQuery::LastSurvey) if node.is_leader() => {
                 QueryReply::Now(json(&*board.survey.borrow()))
             }
             Query::Claim(_) | Query::Survey(SurveyQuery::LastSurvey) => QueryReply::Now(Vec::new()),
@@ -90,12 +90,14 @@ pub(crate) fn answerer(config: Config, board: Arc<Board>) -> AnswerQuery {
             Query::Site(group) => {
                 let is_http =
                     node.agent().site(&group).is_some() && node.agent().closure(&group).is_none();
-                let known = node.fleet().groups().get(&group);
+                let known = node.cluster().groups().get(&group);
                 let releases = known.into_iter().flat_map(|known| {
                     known.stable.into_iter().chain(known.active().map(|rollout| rollout.release))
                 });
-                let intended = Intended(
-                    releases.flat_map(|release| node.fleet().intended(release).0.clone()).collect(),
+                let intended = IntendedResponses(
+                    releases
+                        .flat_map(|release| node.cluster().intended_responses(release).0.clone())
+                        .collect(),
                 );
                 later(&looks, async move {
                     json(&site::answer(config.data_dir.clone(), group, is_http, intended).await)
@@ -169,9 +171,10 @@ impl Monitor {
     }
 
     /// Tells the leader, which may be this node, about a notification. Returns `None` if no leader answers in time.
-    pub(super) async fn claim(&self, claim: Claim) -> Option<Turn> {
-        let leader =
-            self.node.look(|this, _| if this.leads() { Some(this.id()) } else { this.leader() });
+    pub(super) async fn claim(&self, claim: NotificationClaim) -> Option<ClaimResponse> {
+        let leader = self
+            .node
+            .look(|this, _| if this.is_leader() { Some(this.id()) } else { this.leader() });
         let (leader, claim) = (leader.await??, Query::Claim(claim).encode());
         serde_json::from_slice(&self.node.ask(leader, claim, LEADER_ANSWERS_WITHIN).await?).ok()
     }

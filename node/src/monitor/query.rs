@@ -1,7 +1,7 @@
 //! All kinds of questions between nodes, in the forms in which every released daemon sends them.
 
 use baton_base::id::GroupName;
-use baton_rollout::monitor::claims::Claim;
+use baton_rollout::monitor::claims::NotificationClaim;
 use serde::{Deserialize, Serialize};
 use serde_json::{from_slice, to_vec};
 
@@ -22,7 +22,7 @@ pub(crate) enum Query {
     /// Frame of a call about a build job.
     Build(Vec<u8>),
     BuildInputs(builder::Question),
-    Claim(Claim),
+    Claim(NotificationClaim),
     /// Places of the users' data.
     Data,
     Databases(databases::Question),

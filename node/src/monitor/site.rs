@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use baton_base::id::GroupName;
-use baton_rollout::agent::visit::{Answer, Kind};
-use baton_spec::intended::Intended;
+use baton_rollout::agent::visit::{ResourceKind, VisitResponse};
+use baton_spec::intended::IntendedResponses;
 use futures::future::join_all;
 
 use crate::driver::NodeHandle;
@@ -24,15 +24,16 @@ const MISSING_MAX: usize = 5;
 pub(crate) async fn of(node: &NodeHandle, group: GroupName) -> Vec<SiteView> {
     let question = Query::Site(group.clone()).encode();
     let watchers = node.look(move |this, _| {
-        let group = this.fleet().groups().get(&group).filter(|group| group.maintenance().is_none());
+        let group =
+            this.cluster().groups().get(&group).filter(|group| group.maintenance().is_none());
         let all = group.into_iter().flat_map(|it| &it.watchers);
         let near =
             all.filter(|it| **it == this.id() || this.connected().any(|other| other == **it));
         // The own nginx of all servers have the same site.
-        let is_inner = group.is_some_and(|it| it.behind().is_some());
-        let near = near.filter(|id| !is_inner || this.fleet().maintenance_of(**id).is_none());
+        let is_inner = group.is_some_and(|it| it.external_balancer().is_some());
+        let near = near.filter(|id| !is_inner || this.cluster().maintenance_of(**id).is_none());
         let near = near.take(if is_inner { 1 } else { usize::MAX });
-        Vec::from_iter(near.map(|it| (*it, this.fleet().called(*it), is_inner)))
+        Vec::from_iter(near.map(|it| (*it, this.cluster().node_name(*it), is_inner)))
     });
     let answers =
         watchers.await.unwrap_or_default().into_iter().map(async |(id, balancer, is_inner)| {
@@ -51,7 +52,7 @@ pub(super) async fn answer(
     data_dir: PathBuf,
     group: GroupName,
     is_http: bool,
-    intended: Intended,
+    intended: IntendedResponses,
 ) -> Option<SiteView> {
     match tokio::task::spawn_blocking(move || entrance::find(&data_dir, &group)).await.ok()? {
         Found::At(entrance) if is_http => Some(visit(entrance, &intended).await),
@@ -60,10 +61,10 @@ pub(super) async fn answer(
     }
 }
 
-async fn visit(entrance: Entrance, intended: &Intended) -> SiteView {
+async fn visit(entrance: Entrance, intended: &IntendedResponses) -> SiteView {
     let ((url, visitor), began) = (visitor(&entrance), Instant::now());
     let mut stops = visitor.visit(&[entrance.path]).await;
-    stops.retain(|stop| stop.kind == Kind::Page || !stop.is_intended(intended));
+    stops.retain(|stop| stop.kind == ResourceKind::Page || !stop.is_intended(intended));
     let is_intended = stops.first().is_some_and(|page| page.is_intended(intended));
     let (page, files) = stops.split_first().map_or((None, &[][..]), |(it, rest)| (Some(it), rest));
     let missing = files.iter().filter(|it| !it.answer.works()).take(MISSING_MAX);
@@ -74,12 +75,15 @@ async fn visit(entrance: Entrance, intended: &Intended) -> SiteView {
         broken_file: files
             .iter()
             .find(|file| {
-                file.kind != Kind::Image
-                    && matches!(file.answer, Answer::Status(404 | 500..) | Answer::Page)
+                file.kind != ResourceKind::Image
+                    && matches!(
+                        file.answer,
+                        VisitResponse::Status(404 | 500..) | VisitResponse::Page
+                    )
             })
             .map(ToString::to_string),
         status: page.and_then(|it| {
-            if let Answer::Status(status) = it.answer { Some(status) } else { None }
+            if let VisitResponse::Status(status) = it.answer { Some(status) } else { None }
         }),
         problem: page
             .filter(|it| it.answer.is_broken() && !is_intended)

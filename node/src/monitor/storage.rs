@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use baton_base::id::{GroupName, NodeId};
-use baton_rollout::fleet::settings::newcomers::{Lack, Parity};
+use baton_rollout::cluster::settings::consistency::{Consistency, Inconsistency};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -175,7 +175,7 @@ pub(super) async fn compare(
     group: &GroupName,
     new: NodeId,
     others: &[NodeId],
-) -> Option<Parity> {
+) -> Option<Consistency> {
     let question = Question::about(group);
     let look = async || {
         let answers = join_all(Vec::from_iter(
@@ -217,11 +217,11 @@ pub(super) async fn compare(
         // The last of two servers has nobody to share with, so its file system tells.
         if sharing > usize::from(!theirs.is_remote) {
             let place = own.and_then(|kept| kept.place).or(theirs.place).unwrap_or(path);
-            return Some(Parity::Lacks(Lack::Storage(place.display().to_string())));
+            return Some(Consistency::Lacks(Inconsistency::Storage(place.display().to_string())));
         }
         is_certain &= sharing > 0 && seen.len() >= enough;
     }
-    is_certain.then_some(Parity::Equal)
+    is_certain.then_some(Consistency::Equal)
 }
 
 /// Returns the paths of `persist` at which a server has data; `None` if it does not answer.
@@ -242,7 +242,7 @@ pub(super) async fn compare_with_only(
     group: &GroupName,
     new: NodeId,
     only: NodeId,
-) -> Option<Parity> {
+) -> Option<Consistency> {
     let question = Question { paths: Paths::All, ..Question::about(group) };
     let own = async |path: &Path| {
         let all = question.ask(node, new, Step::Look).await?;
@@ -259,10 +259,10 @@ pub(super) async fn compare_with_only(
         }
         if !seen.as_ref().is_some_and(|kept| kept.has_marker) {
             let place = seen.and_then(|kept| kept.place).or(theirs.place).unwrap_or(theirs.path);
-            return Some(Parity::Lacks(Lack::Files(place.display().to_string())));
+            return Some(Consistency::Lacks(Inconsistency::Files(place.display().to_string())));
         }
     }
-    Some(Parity::Equal)
+    Some(Consistency::Equal)
 }
 
 impl Findings {

@@ -78,7 +78,7 @@ pub(super) fn all() -> Api {
             look(&node, |it, _| view::releases(it)).await
         })
         .add(routes::jobs(), async |State(node): Node| {
-            look(&node, |it, _| view::jobs(it.fleet(), baton_host::clock::wall())).await
+            look(&node, |it, _| view::jobs(it.cluster(), baton_host::clock::wall())).await
         })
         .add(routes::permits(), async |State(node): Node| {
             look(&node, |it, _| view::permits(it)).await

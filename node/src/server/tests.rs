@@ -14,10 +14,10 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::KnownVoters;
 use baton_protocol::node::{Input, Node, NodeConfig, Operation, Output};
 use baton_release::header::SignHeader as _;
-use baton_rollout::agent::balancer::{AgentLink, BalancerStatus, Server};
-use baton_rollout::fleet::command::Direction;
-use baton_rollout::fleet::group::Ports;
-use baton_spec::service::LEAST_FILE;
+use baton_rollout::agent::balancer::{AgentCheckState, BackendServer, BalancerStatus};
+use baton_rollout::cluster::command::RolloutDirection;
+use baton_rollout::cluster::group::Ports;
+use baton_spec::service::MINIMAL_FILE;
 use tempfile::tempdir;
 
 use baton_api::view::{self, Planned};
@@ -72,7 +72,7 @@ impl Founder {
         let (now, shop) = (Instant::ZERO, "shop".parse().unwrap());
         let mut founder = Self { node: Node::found(config, now, UnixTime(0), shop).unwrap(), now };
         founder.passes(5);
-        assert!(founder.node.fleet().groups().contains_key(&web()));
+        assert!(founder.node.cluster().groups().contains_key(&web()));
         founder
     }
 
@@ -97,7 +97,7 @@ impl Founder {
 #[test]
 fn a_node_without_the_release_knows_the_path_of_its_health_check() {
     let (data, source) = (tempdir().unwrap(), tempdir().unwrap());
-    std::fs::write(source.path().join("baton.toml"), LEAST_FILE).unwrap();
+    std::fs::write(source.path().join("baton.toml"), MINIMAL_FILE).unwrap();
     let request = PackRequest {
         source: source.path().to_owned(),
         service: None,
@@ -119,7 +119,7 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
     let deploy = Operation::Deploy {
         group,
         release,
-        direction: Direction::Forward,
+        direction: RolloutDirection::Forward,
         after: None,
         person,
         skips_guard: false,
@@ -129,7 +129,7 @@ fn a_node_without_the_release_knows_the_path_of_its_health_check() {
         founder.handle(Input::Operate(RequestId(number), operation));
         founder.passes(1);
     }
-    assert!(!founder.node.agent().library().is_staged(release));
+    assert!(!founder.node.agent().release_manager().is_staged(release));
     let view = view::balancer(
         &founder.node,
         founder.now,
@@ -152,8 +152,8 @@ fn a_plan_warns_of_a_balancer_that_nobody_reads_or_that_does_not_ask_the_agent()
     assert!(unread.contains("baton is not connected to a balancer of web"), "{unread}");
 
     let mut founder = Founder::new(vec![web()]);
-    let (state, agent) = ("UP".to_owned(), AgentLink::Missing);
-    let server = Server { state, agent, ..Server::up() };
+    let (state, agent) = ("UP".to_owned(), AgentCheckState::Missing);
+    let server = BackendServer { state, agent, ..BackendServer::up() };
     let status = BalancerStatus::Seen([("web1".parse().unwrap(), server)].into());
     for _ in 0..5 {
         founder.handle(Input::Balancer(web(), status.clone()));

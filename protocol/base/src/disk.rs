@@ -21,7 +21,7 @@ pub enum DiskKey {
     /// Identity of the voter that this disk belongs to, if any.
     Voter,
     /// Fleet state of a node that is not a voter, with its log index.
-    Fleet,
+    ClusterState,
     /// Journal of the agent for one group: what it has done and its next planned step.
     Journal(GroupName),
     /// Incarnation of the node, incremented at each start.

@@ -7,7 +7,7 @@
 use core::time::Duration;
 
 use baton_base::{codec};
-use baton_rollout::fleet::command::{Candidate};
+use baton_rollout::cluster::command::{JoinCandidate};
 use baton_base::id::{BootId, Incarnation, LogIndex, MeshId, MeshName, NodeId};
 use baton_base::level::{Level};
 use baton_base::machine::{Machine as _};
@@ -100,7 +100,7 @@ recovery: None,
     fn admit(&mut self) {
         let certificate = certificate(self.peer);
         self.send(codec::encode(&Message::Proof(certificate.clone())));
-        let candidate = Candidate {
+        let candidate = JoinCandidate {
             certificate,
             name: "web2".parse().unwrap(),
             zone: None,
@@ -109,7 +109,7 @@ recovery: None,
         };
         self.send(codec::encode(&Message::Apply(candidate)));
         self.advance(3);
-        assert_eq!(self.node.fleet().members().len(), 2);
+        assert_eq!(self.node.cluster().members().len(), 2);
     }
 }
 

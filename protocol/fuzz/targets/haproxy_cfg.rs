@@ -39,7 +39,7 @@ use balanced as view;
 
 use baton_files::saved;
 use balanced::{BalancerServer, BalancerView};
-use baton_rollout::fleet::policy::{Strategy};
+use baton_rollout::cluster::policy::{RolloutStrategy};
 use baton_rollout::slot::{Slot};
 use libfuzzer_sys::fuzz_target;
 
@@ -57,7 +57,7 @@ fuzz_target!(|data: &[u8]| {
     let view = BalancerView {
         group: "web".to_owned(),
         servers: servers.into_iter().take(if choice(0) { 3 } else { 2 }).map(server).collect(),
-        strategy: if choice(1) { Strategy::Canary } else { Strategy::Rolling },
+        strategy: if choice(1) { RolloutStrategy::Canary } else { RolloutStrategy::Rolling },
         has_process: Some(true),
         ..BalancerView::default()
     };

@@ -9,7 +9,7 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{ChunkHash, GroupName, KeyId, ReleaseId, Sequence, ServiceName, Version};
 
 /// Text between a version and the number of its build, from the second one on.
-const SUFFIX: &str = "-build";
+const BUILD_SUFFIX: &str = "-build";
 
 /// Inputs of a build. The header of its release has them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ pub struct EarlierBuild {
 
 /// Build that a person asks for.
 #[derive(Clone, Copy, Debug)]
-pub struct Wish<'a> {
+pub struct BuildRequest<'a> {
     /// Service of the release.
     pub service: &'a ServiceName,
     /// Version, if a person or a commit has named one.
@@ -65,64 +65,70 @@ pub struct Wish<'a> {
     pub is_clean: bool,
 }
 
-/// Answer to a [`Wish`].
+/// Answer to a [`BuildRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Choice<'a> {
+pub enum BuildDecision<'a> {
     /// Everything that went into this release is the same.
     Reuse(&'a EarlierBuild),
     /// The files are built under the version of the wish.
-    First,
+    Build,
     /// The files are built under this version, because that release has the wished one, and other inputs.
-    Again(Version, &'a EarlierBuild),
+    Rebuild(Version, &'a EarlierBuild),
     /// The version belongs to this release of other files, or has no room for a suffix.
-    Taken(&'a EarlierBuild),
+    VersionTaken(&'a EarlierBuild),
 }
 
 /// Returns 1 if `version` is `first`, and else the number of the further build of `first` that it names.
-pub fn number_of(version: &str, first: &str) -> Option<u32> {
+pub fn build_number(version: &str, first: &str) -> Option<u32> {
     match version.strip_prefix(first)? {
         "" => Some(1),
-        rest => rest.strip_prefix(SUFFIX)?.parse().ok(),
+        rest => rest.strip_prefix(BUILD_SUFFIX)?.parse().ok(),
     }
 }
 
-impl Wish<'_> {
+impl BuildRequest<'_> {
     /// Chooses among the releases that the mesh and this server have.
-    pub fn choose<'a>(&self, all: &'a [EarlierBuild]) -> Choice<'a> {
-        let own = all.iter().filter(|it| it.service == *self.service);
+    pub fn choose<'a>(&self, all: &'a [EarlierBuild]) -> BuildDecision<'a> {
+        let same_service = all.iter().filter(|it| it.service == *self.service);
         let Some(version) = self.version else {
             // A group that has gone on would refuse an older release.
-            let newest = own.max_by_key(|it| it.sequence);
+            let newest = same_service.max_by_key(|it| it.sequence);
             return newest
-                .filter(|it| it.sources.is_some() && self.is_met_by(it))
-                .map_or(Choice::First, Choice::Reuse);
+                .filter(|build| build.sources.is_some() && self.can_reuse(build))
+                .map_or(BuildDecision::Build, BuildDecision::Reuse);
         };
-        let numbered =
-            own.filter_map(|it| Some((number_of(it.version.as_str(), version.as_str())?, it)));
+        let numbered = same_service.filter_map(|build| {
+            Some((build_number(build.version.as_str(), version.as_str())?, build))
+        });
         let builds = numbered.collect_map();
-        if let Some(same) = builds.values().rev().find(|it| self.is_met_by(it)) {
-            return Choice::Reuse(same);
+        if let Some(same) = builds.values().rev().find(|it| self.can_reuse(it)) {
+            return BuildDecision::Reuse(same);
         }
-        let Some((number, last)) = builds.last_key_value() else { return Choice::First };
-        let is_ours =
-            |it: &&EarlierBuild| it.sources == Some(self.sources) || self.has_commit_of(it);
-        match format!("{version}{SUFFIX}{}", number.saturating_add(1)).parse() {
-            Ok(next) if builds.values().any(is_ours) => Choice::Again(next, last),
-            _ => builds.get(&1).map_or(Choice::First, |first| Choice::Taken(first)),
+        let Some((number, last)) = builds.last_key_value() else { return BuildDecision::Build };
+        let has_same_sources = |build: &&EarlierBuild| {
+            build.sources == Some(self.sources) || self.has_same_commit(build)
+        };
+        match format!("{version}{BUILD_SUFFIX}{}", number.saturating_add(1)).parse() {
+            Ok(next) if builds.values().any(has_same_sources) => BuildDecision::Rebuild(next, last),
+            _ => builds
+                .get(&1)
+                .map_or(BuildDecision::Build, |first| BuildDecision::VersionTaken(first)),
         }
     }
 
-    fn is_met_by(&self, earlier: &EarlierBuild) -> bool {
+    fn can_reuse(&self, earlier: &EarlierBuild) -> bool {
         !self.is_clean
             && !earlier.is_revoked
             && earlier.other_values.is_empty()
-            && earlier.sources.map_or_else(|| self.has_commit_of(earlier), |it| it == self.sources)
+            && earlier
+                .sources
+                .map_or_else(|| self.has_same_commit(earlier), |it| it == self.sources)
     }
 
-    fn has_commit_of(&self, earlier: &EarlierBuild) -> bool {
+    fn has_same_commit(&self, earlier: &EarlierBuild) -> bool {
         let both = self.origin.zip(earlier.origin.as_ref());
-        both.is_some_and(|(own, theirs)| {
-            !own.is_modified && !theirs.is_modified && own.commit == theirs.commit
+        both.is_some_and(|(ours, theirs)| {
+            !ours.is_modified && !theirs.is_modified && ours.commit == theirs.commit
         })
     }
 }
@@ -153,52 +159,52 @@ mod tests {
         }
     }
 
-    fn chosen(version: Option<&str>, commit: &str, all: &[EarlierBuild]) -> String {
+    fn decide(version: Option<&str>, commit: &str, all: &[EarlierBuild]) -> String {
         let (service, version) = ("shop".parse().unwrap(), version.map(|it| it.parse().unwrap()));
-        let wish = Wish {
+        let request = BuildRequest {
             service: &service,
             version: version.as_ref(),
             origin: Some(&origin(commit)),
             sources: ChunkHash([1; 32]),
             is_clean: false,
         };
-        match wish.choose(all) {
-            Choice::Reuse(it) => format!("reuse {}", it.version),
-            Choice::First => "first".to_owned(),
-            Choice::Again(version, _) => format!("build {version}"),
-            Choice::Taken(_) => "taken".to_owned(),
+        match request.choose(all) {
+            BuildDecision::Reuse(it) => format!("reuse {}", it.version),
+            BuildDecision::Build => "first".to_owned(),
+            BuildDecision::Rebuild(version, _) => format!("build {version}"),
+            BuildDecision::VersionTaken(_) => "taken".to_owned(),
         }
     }
 
     #[test]
     fn further_builds_of_a_version_get_suffixes_and_each_can_be_reused() {
         let mut all = vec![earlier("v1", Some(1), &["API"])];
-        assert_eq!(chosen(Some("v1"), "a", &all), "build v1-build2");
+        assert_eq!(decide(Some("v1"), "a", &all), "build v1-build2");
         all.push(earlier("v1-build2", Some(2), &[]));
-        assert_eq!(chosen(Some("v1"), "a", &all), "build v1-build3");
+        assert_eq!(decide(Some("v1"), "a", &all), "build v1-build3");
         all.push(earlier("v1-build3", Some(1), &[]));
-        assert_eq!(chosen(Some("v1"), "b", &all), "reuse v1-build3", "the commit does not count");
-        assert_eq!(chosen(Some("v2"), "a", &all), "first");
+        assert_eq!(decide(Some("v1"), "b", &all), "reuse v1-build3", "the commit does not count");
+        assert_eq!(decide(Some("v2"), "a", &all), "first");
     }
 
     #[test]
     fn a_version_of_other_files_is_refused() {
-        assert_eq!(chosen(Some("v1"), "b", &[earlier("v1", Some(2), &[])]), "taken");
+        assert_eq!(decide(Some("v1"), "b", &[earlier("v1", Some(2), &[])]), "taken");
         let longest = "v".repeat(baton_base::limits::NAME_BYTES_MAX);
-        assert_eq!(chosen(Some(&longest), "a", &[earlier(&longest, Some(1), &["API"])]), "taken");
+        assert_eq!(decide(Some(&longest), "a", &[earlier(&longest, Some(1), &["API"])]), "taken");
     }
 
     #[test]
     fn a_release_without_a_record_is_reused_only_by_its_commit_and_without_variables() {
-        assert_eq!(chosen(Some("v1"), "a", &[earlier("v1", None, &[])]), "reuse v1");
-        assert_eq!(chosen(Some("v1"), "a", &[earlier("v1", None, &["API"])]), "build v1-build2");
-        assert_eq!(chosen(Some("v1"), "b", &[earlier("v1", None, &[])]), "taken");
+        assert_eq!(decide(Some("v1"), "a", &[earlier("v1", None, &[])]), "reuse v1");
+        assert_eq!(decide(Some("v1"), "a", &[earlier("v1", None, &["API"])]), "build v1-build2");
+        assert_eq!(decide(Some("v1"), "b", &[earlier("v1", None, &[])]), "taken");
     }
 
     #[test]
     fn without_a_version_only_the_newest_release_is_reused() {
         let (same, other) = (earlier("t1", Some(1), &[]), earlier("t22", Some(2), &[]));
-        assert_eq!(chosen(None, "a", core::slice::from_ref(&same)), "reuse t1");
-        assert_eq!(chosen(None, "a", &[same, other]), "first");
+        assert_eq!(decide(None, "a", core::slice::from_ref(&same)), "reuse t1");
+        assert_eq!(decide(None, "a", &[same, other]), "first");
     }
 }

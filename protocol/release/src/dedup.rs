@@ -8,7 +8,7 @@ use baton_mesh::chunk::ChunkRef;
 
 /// Position of a chunk in a release's tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ChunkPlace {
+pub struct ChunkLocation {
     /// Index of the file in [`Manifest::entries`].
     pub entry: usize,
     /// Offset of the chunk in the file, in bytes.
@@ -17,11 +17,14 @@ pub struct ChunkPlace {
 
 /// Returns the chunks of a new release that `other` has too, each with its first place there. `indexes` are the
 /// [`chunk_indexes`](Manifest::chunk_indexes) of the new release.
-pub fn shared(indexes: &BTreeMap<ChunkHash, u32>, other: &Manifest) -> Vec<(u32, ChunkPlace)> {
+pub fn shared_chunks(
+    indexes: &BTreeMap<ChunkHash, u32>,
+    other: &Manifest,
+) -> Vec<(u32, ChunkLocation)> {
     let mut shared = BTreeMap::new();
-    for (place, chunk) in places(other) {
+    for (location, chunk) in locations(other) {
         if let Some(index) = indexes.get(&chunk.hash) {
-            shared.entry(*index).or_insert(place);
+            shared.entry(*index).or_insert(location);
         }
     }
     shared.into_iter().collect()
@@ -52,9 +55,10 @@ pub(super) fn distinct_indexes(entries: &[ManifestEntry]) -> Vec<usize> {
 }
 
 /// Iterates over all chunks of a release and their positions.
-pub(super) fn places(manifest: &Manifest) -> impl Iterator<Item = (ChunkPlace, ChunkRef)> {
-    manifest.entries().iter().enumerate().flat_map(|(entry, it)| {
-        offsets(it.kind.chunks()).map(move |(offset, chunk)| (ChunkPlace { entry, offset }, chunk))
+pub(super) fn locations(manifest: &Manifest) -> impl Iterator<Item = (ChunkLocation, ChunkRef)> {
+    manifest.entries().iter().enumerate().flat_map(|(entry, item)| {
+        offsets(item.kind.chunks())
+            .map(move |(offset, chunk)| (ChunkLocation { entry, offset }, chunk))
     })
 }
 
@@ -96,27 +100,27 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_tree_put_together_from_another_and_the_mesh_is_the_tree(
+        fn tree_assembled_from_local_and_fetched_chunks_is_complete(
             new in prop::collection::vec("[a-h]{0,6}", 0..5),
             old in prop::collection::vec("[a-h]{0,6}", 0..5),
         ) {
-            let (wanted, on_disk, new_manifest) = (contents(&new), contents(&old), manifest(&new));
-            let shared: BTreeMap<_, _> = shared(&new_manifest.chunk_indexes(), &manifest(&old)).into_iter().collect();
-            let mut tree: Vec<_> = wanted.iter().map(|file| vec![0; file.len()]).collect();
-            for ((index, chunk), places) in (0..).zip(new_manifest.unique_chunks()).zip(new_manifest.places()) {
+            let (expected, on_disk, new_manifest) = (contents(&new), contents(&old), manifest(&new));
+            let shared: BTreeMap<_, _> = shared_chunks(&new_manifest.chunk_indexes(), &manifest(&old)).into_iter().collect();
+            let mut tree: Vec<_> = expected.iter().map(|file| vec![0; file.len()]).collect();
+            for ((index, chunk), places) in (0..).zip(new_manifest.unique_chunks()).zip(new_manifest.chunk_locations()) {
                 let len = chunk.len as usize;
                 let bytes = match shared.get(&index) {
-                    Some(place) => on_disk[place.entry][place.offset as usize..][..len].to_vec(),
+                    Some(location) => on_disk[location.entry][location.offset as usize..][..len].to_vec(),
                     None => bytes_of(b'a' + len as u8 - 1),
                 };
                 prop_assert!(chunk.matches(&bytes));
                 let is_known = old.iter().any(|text| text.contains(char::from(bytes[0])));
                 prop_assert_eq!(shared.contains_key(&index), is_known);
-                for place in places {
-                    tree[place.entry][place.offset as usize..][..len].copy_from_slice(&bytes);
+                for location in places {
+                    tree[location.entry][location.offset as usize..][..len].copy_from_slice(&bytes);
                 }
             }
-            prop_assert_eq!(tree, wanted);
+            prop_assert_eq!(tree, expected);
         }
     }
 }

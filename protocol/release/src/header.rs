@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::build::BuildRecord;
-use crate::first_format::FirstHeader;
+use crate::format_v1::HeaderV1;
 use crate::origin::Origin;
 use baton_base::codec::or_format_v1;
 use baton_base::codec::{self, DecodeError, Field};
@@ -16,11 +16,11 @@ use baton_base::time::UnixTime;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::Signer;
-use baton_spec::intended::{INTENDED_MAX, Intended};
-use baton_spec::job::JobTitle;
+use baton_spec::intended::{INTENDED_MAX, IntendedResponses};
+use baton_spec::job::JobSummary;
 use baton_spec::runtime;
 use baton_spec::site;
-use baton_spec::task::TaskTitle;
+use baton_spec::task::TaskSummary;
 
 /// Description of a release, available before any of its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,12 +45,12 @@ pub struct Header {
     /// Whether the release has static files that servers on other releases must serve, too.
     pub has_assets: bool,
     /// Tasks of the release, in order. The log needs them, and not every voter has the release.
-    pub tasks: Vec<TaskTitle>,
+    pub tasks: Vec<TaskSummary>,
     /// Commit from which the release was made, if known.
     pub origin: Option<Origin>,
     /// Scheduled jobs of the release. The leader needs them, too.
     #[serde(with = "Field::<4>")]
-    pub jobs: Vec<JobTitle>,
+    pub jobs: Vec<JobSummary>,
     /// Whether the release is probed by gRPC, so that a balancer must speak HTTP/2 to it.
     #[serde(with = "Field::<4>")]
     pub is_grpc: bool,
@@ -62,7 +62,7 @@ pub struct Header {
     pub closed: Vec<String>,
     /// Answers that are no failures. The leader needs them.
     #[serde(with = "Field::<6>")]
-    pub intended: Intended,
+    pub intended: IntendedResponses,
     /// Whether a worker runs on only one server of the group, which the leader chooses.
     #[serde(with = "Field::<6>")]
     pub has_once: bool,
@@ -101,16 +101,16 @@ pub enum HeaderError {
     Intended,
     /// The closed paths are too many, or one is no path.
     #[error(transparent)]
-    Closed(#[from] site::RuleError),
+    Closed(#[from] site::SiteRuleError),
 }
 
 /// Largest lead of a clock that signs releases, in seconds. Machines outside of the mesh number releases by their clocks.
-const CLOCK_LEAD_MAX: u64 = 24 * 60 * 60;
+const CLOCK_SKEW_MAX: u64 = 24 * 60 * 60;
 
 impl Header {
     /// Returns whether the sequence number is higher than any correct clock gives.
     pub fn is_from_future(&self, now: UnixTime) -> bool {
-        self.sequence.0 > now.0.saturating_add(CLOCK_LEAD_MAX)
+        self.sequence.0 > now.0.saturating_add(CLOCK_SKEW_MAX)
     }
 
     /// Returns the bytes of the manifest's frame.
@@ -138,7 +138,7 @@ impl Header {
         }
         let runtimes = || self.build.iter().flat_map(|build| &build.runtimes);
         let is_word = |(name, version): (&String, &String)| {
-            runtime::is_package(name) && runtime::is_package(version)
+            runtime::is_package_name(name) && runtime::is_package_name(version)
         };
         if runtimes().count() > runtime::KEYS.len() || !runtimes().all(is_word) {
             return Err(HeaderError::Build);
@@ -169,7 +169,7 @@ pub trait ReadHeader {
 
 impl ReadHeader for SignedHeader {
     fn header(&self) -> Result<Header, DecodeError> {
-        or_format_v1::<FirstHeader, _>(codec::decode_with_min_level(&self.bytes), &self.bytes)
+        or_format_v1::<HeaderV1, _>(codec::decode_with_min_level(&self.bytes), &self.bytes)
     }
 }
 

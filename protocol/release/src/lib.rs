@@ -5,7 +5,7 @@
 
 pub mod build;
 pub mod dedup;
-pub mod first_format;
+pub mod format_v1;
 pub mod header;
 mod links;
 pub mod manifest;

@@ -5,14 +5,14 @@ use crate::manifest::{EntryKind, ManifestEntry, ManifestError, find};
 use baton_base::limits::PATH_BYTES_MAX;
 
 /// Links followed from one path before the check gives up, as in the kernel (`MAXSYMLINKS`).
-const FOLLOWED_MAX: usize = 40;
+const SYMLINKS_MAX: usize = 40;
 
 /// Path components processed for one link, far above what a real tree needs. Otherwise a few hundred links that name
 /// each other could keep a node busy.
 const STEPS_MAX: usize = 4096;
 
-enum Fault {
-    Target,
+enum LinkError {
+    InvalidTarget,
     Outside,
     Loop,
 }
@@ -24,24 +24,24 @@ pub(super) fn check(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
         let (path, target) = (path.clone(), target.clone());
         return match follow(entries, path.parent(), &target) {
             Ok(()) => continue,
-            Err(Fault::Target) => Err(ManifestError::LinkTarget { path, target }),
-            Err(Fault::Outside) => Err(ManifestError::LinkOutside { path, target }),
-            Err(Fault::Loop) => Err(ManifestError::LinkLoop { path, target }),
+            Err(LinkError::InvalidTarget) => Err(ManifestError::LinkTarget { path, target }),
+            Err(LinkError::Outside) => Err(ManifestError::LinkOutside { path, target }),
+            Err(LinkError::Loop) => Err(ManifestError::LinkLoop { path, target }),
         };
     }
     Ok(())
 }
 
-fn follow(entries: &[ManifestEntry], from: Option<&str>, target: &str) -> Result<(), Fault> {
+fn follow(entries: &[ManifestEntry], from: Option<&str>, target: &str) -> Result<(), LinkError> {
     let mut at: Vec<&str> = from.into_iter().flat_map(|dir| dir.split('/')).collect();
-    let mut ahead: Vec<&str> = steps(target)?;
+    let mut remaining: Vec<&str> = reversed_components(target)?;
     let mut followed = 1;
     for _ in 0..STEPS_MAX {
-        let Some(step) = ahead.pop() else { return Ok(()) };
+        let Some(step) = remaining.pop() else { return Ok(()) };
         match step {
             "" | "." => continue,
             ".." => {
-                at.pop().ok_or(Fault::Outside)?;
+                at.pop().ok_or(LinkError::Outside)?;
                 continue;
             }
             name => at.push(name),
@@ -50,21 +50,21 @@ fn follow(entries: &[ManifestEntry], from: Option<&str>, target: &str) -> Result
         let here = find(entries, &at.join("/")).map(|entry| &entry.kind);
         if let Some(EntryKind::Symlink { target }) = here {
             followed += 1;
-            if followed > FOLLOWED_MAX {
-                return Err(Fault::Loop);
+            if followed > SYMLINKS_MAX {
+                return Err(LinkError::Loop);
             }
             at.pop();
-            ahead.extend(steps(target)?);
+            remaining.extend(reversed_components(target)?);
         }
     }
-    Err(Fault::Loop)
+    Err(LinkError::Loop)
 }
 
 /// Returns the components of a link's target in reverse order.
-fn steps(target: &str) -> Result<Vec<&str>, Fault> {
+fn reversed_components(target: &str) -> Result<Vec<&str>, LinkError> {
     let usable = !target.is_empty()
         && !target.starts_with('/')
         && !target.contains('\0')
         && target.len() <= PATH_BYTES_MAX;
-    usable.then(|| target.split('/').rev().collect()).ok_or(Fault::Target)
+    usable.then(|| target.split('/').rev().collect()).ok_or(LinkError::InvalidTarget)
 }

@@ -1,15 +1,15 @@
 //! Manifest of a release: every directory, file and link, the chunks of each file, and how the service is run. The
 //! manifest itself travels as chunks, which the [`Header`] names.
 //!
-//! A [`Manifest`] has been checked, so its tree may be written to a disk. Decoded data is [`Unverified`] until then.
+//! A [`Manifest`] has been checked, so its tree may be written to a disk. Decoded data is [`UnverifiedManifest`] until then.
 
 use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::dedup::{self, ChunkPlace};
-use crate::first_format::FirstManifest;
+use crate::dedup::{self, ChunkLocation};
+use crate::format_v1::ManifestV1;
 use crate::header::Header;
 use crate::links;
 use baton_base::codec::Field;
@@ -23,7 +23,7 @@ use baton_mesh::chunk::ChunkRef;
 use baton_mesh::chunker::ChunkParams;
 use baton_mesh::swarm::CHUNKS_MAX;
 use baton_spec::service::{ServiceSpec, SpecError};
-use baton_spec::site::{Fault, RuleError, SiteRules};
+use baton_spec::site::{SiteRuleError, SiteRuleFault, SiteRules};
 
 /// Permission bits that a release may set. Set-user-id, set-group-id and sticky are excluded, because a release must
 /// not grant rights that its service does not have.
@@ -83,12 +83,12 @@ pub enum ManifestError {
     TooLarge(u64),
     /// The manifest is not the one that the header names.
     #[error("the manifest is not the one that the header names")]
-    OtherBytes,
+    HashMismatch,
     /// The header and the manifest disagree about the files.
     #[error(
         "the header announces {header_files} files with {header_bytes} bytes, but the manifest has {files} with {bytes}"
     )]
-    OtherSizes {
+    SizeMismatch {
         /// Files, by the header.
         header_files: u64,
         /// Bytes, by the header.
@@ -191,7 +191,7 @@ pub struct Manifest {
 
 /// Decoded manifest. Nothing in it may be used before [`verify`](Self::verify).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unverified {
+pub struct UnverifiedManifest {
     pub(crate) params: ChunkParams,
     pub(crate) service: Option<ServiceSpec>,
     pub(crate) entries: Vec<ManifestEntry<String>>,
@@ -199,13 +199,13 @@ pub struct Unverified {
     pub(crate) needs_case: bool,
 }
 
-impl Unverified {
+impl UnverifiedManifest {
     /// Decodes the frame of a manifest.
     ///
     /// # Errors
     /// The bytes are not a manifest.
     pub fn decode(frame: &[u8]) -> Result<Self, ManifestError> {
-        Ok(or_format_v1::<FirstManifest, _>(
+        Ok(or_format_v1::<ManifestV1, _>(
             codec::decode_with_limit::<Self, MANIFEST_BYTES_MAX>(frame),
             frame,
         )?)
@@ -220,7 +220,7 @@ impl Unverified {
             Ok(ManifestEntry { path: SafePath::try_from(entry.path)?, kind: entry.kind })
         });
         let entries = parsed.collect::<Result<_, PathError>>()?;
-        let manifest = Manifest::checked(self.params, self.service, entries)?;
+        let manifest = Manifest::validate(self.params, self.service, entries)?;
         if !self.needs_case && manifest.needs_case {
             check_case(&manifest.entries)?;
         }
@@ -239,27 +239,27 @@ impl Manifest {
         mut entries: Vec<ManifestEntry>,
     ) -> Result<Self, ManifestError> {
         entries.sort_by(|a, b| a.path.cmp(&b.path));
-        Self::checked(params, service, entries)
+        Self::validate(params, service, entries)
     }
 
     /// Decodes the manifest in `frame`, which must be the one that `header` names.
     ///
     /// # Errors
     /// The manifest is another one or is refused.
-    pub fn of_header(header: &Header, frame: &[u8]) -> Result<Self, ManifestError> {
-        if !is_joined_from(frame, &header.manifest) {
-            return Err(ManifestError::OtherBytes);
+    pub fn decode_for_header(header: &Header, frame: &[u8]) -> Result<Self, ManifestError> {
+        if !matches_pieces(frame, &header.manifest) {
+            return Err(ManifestError::HashMismatch);
         }
-        let manifest = Unverified::decode(frame)?.verify()?;
-        let (files, bytes) = (manifest.files(), manifest.size_bytes());
+        let manifest = UnverifiedManifest::decode(frame)?.verify()?;
+        let (files, bytes) = (manifest.file_count(), manifest.size_bytes());
         if (files, bytes) != (header.files, header.size_bytes) {
             let (header_files, header_bytes) = (header.files, header.size_bytes);
-            return Err(ManifestError::OtherSizes { header_files, header_bytes, files, bytes });
+            return Err(ManifestError::SizeMismatch { header_files, header_bytes, files, bytes });
         }
         Ok(manifest)
     }
 
-    fn checked(
+    fn validate(
         params: ChunkParams,
         service: Option<ServiceSpec>,
         entries: Vec<ManifestEntry>,
@@ -313,11 +313,11 @@ impl Manifest {
     /// Returns the bytes of all files.
     pub fn size_bytes(&self) -> u64 {
         // The sum cannot overflow: the check of the manifest has already added it up.
-        self.entries.iter().map(|entry| size_of_file(&entry.kind)).sum()
+        self.entries.iter().map(|entry| file_size(&entry.kind)).sum()
     }
 
     /// Returns the number of files.
-    pub fn files(&self) -> u64 {
+    pub fn file_count(&self) -> u64 {
         self.entries.iter().filter(|entry| matches!(entry.kind, EntryKind::File { .. })).count()
             as u64
     }
@@ -332,7 +332,7 @@ impl Manifest {
     /// # Errors
     /// See [`ManifestError`].
     pub fn decode(frame: &[u8]) -> Result<Self, ManifestError> {
-        Unverified::decode(frame)?.verify()
+        UnverifiedManifest::decode(frame)?.verify()
     }
 
     /// Cuts the frame of a manifest into the pieces in which it travels, and returns the range of each. Boundaries
@@ -347,13 +347,15 @@ impl Manifest {
     }
 
     /// Returns all positions of each chunk in [`unique_chunks`](Self::unique_chunks), in the same order.
-    pub fn places(&self) -> Vec<Vec<ChunkPlace>> {
+    pub fn chunk_locations(&self) -> Vec<Vec<ChunkLocation>> {
         let mut all = vec![Vec::new(); self.unique_chunks.len()];
-        for ((place, _), index) in dedup::places(self).zip(dedup::distinct_indexes(&self.entries)) {
+        for ((location, _), index) in
+            dedup::locations(self).zip(dedup::distinct_indexes(&self.entries))
+        {
             if let Some(places) = all.get_mut(index) {
                 // Nearly all chunks have one place, and a `Vec` would reserve four.
                 places.reserve_exact(usize::from(places.is_empty()));
-                places.push(place);
+                places.push(location);
             }
         }
         all
@@ -373,7 +375,7 @@ impl Manifest {
     }
 }
 
-fn size_of_file(kind: &EntryKind) -> u64 {
+fn file_size(kind: &EntryKind) -> u64 {
     match kind {
         EntryKind::File { size, .. } => *size,
         EntryKind::Dir { .. } | EntryKind::Symlink { .. } => 0,
@@ -386,7 +388,7 @@ pub(super) fn find<'a>(entries: &'a [ManifestEntry], path: &str) -> Option<&'a M
 }
 
 /// Returns whether `frame` consists of these pieces.
-pub fn is_joined_from(frame: &[u8], pieces: &[ChunkRef]) -> bool {
+pub fn matches_pieces(frame: &[u8], pieces: &[ChunkRef]) -> bool {
     let mut rest = frame;
     let all_match = pieces.iter().all(|piece| {
         let Some((bytes, after)) = rest.split_at_checked(piece.len as usize) else { return false };
@@ -404,7 +406,7 @@ fn check_site(rules: &SiteRules, entries: &[ManifestEntry]) -> Result<(), SpecEr
         match entries.iter().find(|entry| entry.path.as_str() == path).map(|entry| &entry.kind) {
             Some(EntryKind::File { .. }) if is_fallback => {}
             Some(EntryKind::Dir { .. }) if !is_fallback => {}
-            _ => return Err(RuleError { key, path, fault: Fault::Missing }.into()),
+            _ => return Err(SiteRuleError { key, path, fault: SiteRuleFault::Missing }.into()),
         }
     }
     Ok(())
@@ -422,12 +424,12 @@ fn check_case(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
     let mut seen = BTreeMap::new();
     for ManifestEntry { path, .. } in entries {
         // Of two paths that clash, at least one has a capital. Most paths have none.
-        let small = path.as_str().to_lowercase();
-        if small == path.as_str() {
+        let lowercase = path.as_str().to_lowercase();
+        if lowercase == path.as_str() {
             continue;
         }
-        let twin = find(entries, &small).map(|entry| &entry.path);
-        if let Some(other) = seen.insert(small, path).or(twin) {
+        let twin = find(entries, &lowercase).map(|entry| &entry.path);
+        if let Some(other) = seen.insert(lowercase, path).or(twin) {
             return Err(ManifestError::CaseClash(other.min(path).clone(), other.max(path).clone()));
         }
     }
@@ -466,7 +468,7 @@ fn check_sizes(entries: &[ManifestEntry]) -> Result<(), ManifestError> {
         if let Some(bad) = kind.chunks().iter().find(|c| !allowed.contains(&(c.len as usize))) {
             return Err(ManifestError::ChunkLen { path: path.clone(), len: bad.len });
         }
-        let size = size_of_file(kind);
+        let size = file_size(kind);
         let chunks = kind.chunks().iter().map(|chunk| u64::from(chunk.len)).sum();
         if size != chunks {
             return Err(ManifestError::Size { path: path.clone(), size, chunks });

@@ -17,7 +17,7 @@ pub struct Origin {
 }
 
 /// Digits of a commit's id that make a version.
-const SHORT_COMMIT: usize = 12;
+const SHORT_COMMIT_LEN: usize = 12;
 
 impl Origin {
     /// Returns the first digits of the commit's id, which make a version.
@@ -28,5 +28,5 @@ impl Origin {
 
 /// Returns the first digits of a commit's id, as people see them everywhere.
 pub fn short_commit(id: &str) -> &str {
-    id.get(..SHORT_COMMIT).unwrap_or(id)
+    id.get(..SHORT_COMMIT_LEN).unwrap_or(id)
 }

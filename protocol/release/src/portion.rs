@@ -20,10 +20,10 @@ pub const CHUNKS_MAX: usize = 512;
 const CHUNKS_MIN: usize = 12;
 
 /// Portions take at most one part in so many of the free space.
-const FREE_SHARE: u64 = 4;
+const FREE_SPACE_DIVISOR: u64 = 4;
 
 /// Least that a chunk counts against the quota, which thus also limits the memory for their list.
-const CHUNK_COSTS_BYTES: u32 = 16 * 1024;
+const CHUNK_COST_BYTES_MIN: u32 = 16 * 1024;
 
 /// Chunks that follow each other in a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,17 +45,17 @@ pub struct Portion {
 impl Portion {
     /// Returns the bytes that the portion takes of [`QUOTA_BYTES`].
     pub fn cost(&self) -> u64 {
-        self.chunks.iter().map(|it| u64::from(it.len.max(CHUNK_COSTS_BYTES))).sum()
+        self.chunks.iter().map(|it| u64::from(it.len.max(CHUNK_COST_BYTES_MIN))).sum()
     }
 
     /// Returns whether a disk with `free` bytes takes the portion, beside those that it has `held` so far.
     pub fn fits(&self, held: u64, free: u64) -> bool {
-        held + self.cost() <= free / FREE_SHARE
+        held + self.cost() <= free / FREE_SPACE_DIVISOR
     }
 }
 
 /// Returns the runs of new chunks that are worth a portion. `cuts` follow each other, with their offsets, and are `known` afterwards.
-pub fn runs<'a>(
+pub fn new_chunk_runs<'a>(
     known: &mut BTreeSet<ChunkHash>,
     cuts: &'a [(u64, ChunkRef)],
 ) -> Vec<&'a [(u64, ChunkRef)]> {
@@ -94,7 +94,7 @@ pub enum PortionEvent {
     /// This node has read a portion, and can send it.
     Cut(SignedPortion, Portion),
     /// This node has ended its reading for a service, with a release or without one.
-    Ended(ServiceName),
+    ReadFinished(ServiceName),
     /// The chunks of a portion can be written.
     Reserved(ReleaseId, Portion),
 }
@@ -104,11 +104,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_long_runs_of_new_chunks_travel_and_they_leave_three_quarters_of_a_disk_free() {
+    fn portions_are_long_runs_of_new_chunks_and_use_at_most_a_quarter_of_free_space() {
         let cuts = Vec::from_iter((0..30).map(|it| (u64::from(it), ChunkRef::from_bytes(&[it]))));
         let mut known = BTreeSet::from([cuts[11].1.hash]);
-        assert_eq!(runs(&mut known, &cuts), [&cuts[12..]]);
-        assert!(runs(&mut known, &cuts).is_empty());
+        assert_eq!(new_chunk_runs(&mut known, &cuts), [&cuts[12..]]);
+        assert!(new_chunk_runs(&mut known, &cuts).is_empty());
 
         let (seed, service, chunks) =
             (NodeId([1; 32]), "web".parse().unwrap(), vec![ChunkRef::from_bytes(&[0; 50_000])]);

@@ -33,13 +33,13 @@ impl FromStr for Domain {
         let is_label = |label: &str| {
             (1..=LABEL_BYTES_MAX).contains(&label.len())
                 && label.trim_matches('-') == label
-                && label.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+                && label.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
         };
         // The last label of an IP address has only digits.
-        let has_ending = text
+        let has_tld = text
             .rsplit_once('.')
             .is_some_and(|(_, last)| !last.bytes().all(|it| it.is_ascii_digit()));
-        if text.len() <= DOMAIN_BYTES_MAX && has_ending && text.split('.').all(is_label) {
+        if text.len() <= DOMAIN_BYTES_MAX && has_tld && text.split('.').all(is_label) {
             return Ok(Self(text.to_owned()));
         }
         Err(format!(

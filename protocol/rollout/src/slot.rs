@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use baton_base::id::{GroupName, NodeName};
 
 /// Ending of a name that stands for the second slot. No name of a node or group has a colon.
-const SECOND: &str = ":2";
+const SECOND_SUFFIX: &str = ":2";
 
 /// Place of an instance on its server. The slots take turns from one release to the next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -40,8 +40,8 @@ impl Slot {
     }
 
     /// Returns the name of this slot of a node or group.
-    pub fn of<N: Clone>(self, name: &N) -> InSlot<N> {
-        InSlot { name: name.clone(), slot: self }
+    pub fn with_name<N: Clone>(self, name: &N) -> SlotName<N> {
+        SlotName { name: name.clone(), slot: self }
     }
 }
 
@@ -56,7 +56,7 @@ pub enum SideBySide {
 
 /// Name with a slot: `web` for the first slot, and `web:2` for the second.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct InSlot<N> {
+pub struct SlotName<N> {
     /// Name of the node or group.
     pub name: N,
     /// Slot of the instance.
@@ -64,23 +64,24 @@ pub struct InSlot<N> {
 }
 
 /// Name of an instance among those of a node.
-pub type InstanceName = InSlot<GroupName>;
+pub type InstanceName = SlotName<GroupName>;
 
 /// Name of an instance in the balancers of its group.
-pub type ServerName = InSlot<NodeName>;
+pub type ServerName = SlotName<NodeName>;
 
-impl<N: fmt::Display> fmt::Display for InSlot<N> {
+impl<N: fmt::Display> fmt::Display for SlotName<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.name, self.slot.pick(["", SECOND]))
+        write!(f, "{}{}", self.name, self.slot.pick(["", SECOND_SUFFIX]))
     }
 }
 
-impl<N: FromStr> FromStr for InSlot<N> {
+impl<N: FromStr> FromStr for SlotName<N> {
     type Err = N::Err;
 
     fn from_str(text: &str) -> Result<Self, N::Err> {
-        let (name, slot) =
-            text.strip_suffix(SECOND).map_or((text, Slot::First), |name| (name, Slot::Second));
+        let (name, slot) = text
+            .strip_suffix(SECOND_SUFFIX)
+            .map_or((text, Slot::First), |name| (name, Slot::Second));
         Ok(Self { name: name.parse()?, slot })
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use baton_base::codec::Field;
 
 /// Options of `docker run` and `podman run` that a release may use. Those that end with `=` take any value.
-const HARMLESS: [&str; 9] = [
+const ALLOWED_OPTIONS: [&str; 9] = [
     "--init",
     "--read-only",
     "--no-healthcheck",
@@ -49,7 +49,7 @@ pub enum ContainerError {
     #[error(
         "container.arguments: a release cannot use \"{0}\", only {harmless}. Other options belong in \
          [groups.NAME.container] of each server's node.toml",
-        harmless = HARMLESS.join(" ")
+        harmless = ALLOWED_OPTIONS.join(" ")
     )]
     Argument(String),
     /// The engine cannot read a variable from a file.
@@ -67,11 +67,13 @@ pub enum ContainerError {
 impl ContainerSpec {
     /// Refuses options that could give rights on the server.
     pub(super) fn check(&self) -> Result<(), ContainerError> {
-        let is_harmless = |word: &str| {
-            HARMLESS.iter().any(|it| word == *it || (it.ends_with('=') && word.starts_with(it)))
+        let is_harmless = |argument: &str| {
+            ALLOWED_OPTIONS.iter().any(|option| {
+                argument == *option || (option.ends_with('=') && argument.starts_with(option))
+            })
         };
-        let refused = self.arguments.iter().find(|word| !is_harmless(word));
-        refused.map_or(Ok(()), |word| Err(ContainerError::Argument(word.clone())))
+        let refused = self.arguments.iter().find(|argument| !is_harmless(argument));
+        refused.map_or(Ok(()), |argument| Err(ContainerError::Argument(argument.clone())))
     }
 }
 
@@ -96,13 +98,13 @@ mod tests {
     #[test]
     fn an_image_needs_no_command() {
         let spec = parse(&file("[run]\nenv = { A = 'b' }")).unwrap().spec.unwrap();
-        assert!(!spec.needs_own_unit());
+        assert!(!spec.needs_custom_unit());
     }
 
     #[test]
-    fn a_release_gets_no_rights_on_the_server() {
+    fn privileged_options_are_rejected() {
         assert!(parse(&file("arguments = ['--init', '--tmpfs=/tmp']")).is_ok());
-        for word in [
+        for argument in [
             "--privileged",
             "-v/:/host",
             "--init-path=/etc/shadow",
@@ -110,15 +112,16 @@ mod tests {
             "--security-opt=seccomp=unconfined",
             "alpine",
         ] {
-            let error = parse(&file(&format!("arguments = ['{word}']"))).unwrap_err().to_string();
-            assert!(error.contains(word) && error.contains("node.toml"), "{error}");
+            let error =
+                parse(&file(&format!("arguments = ['{argument}']"))).unwrap_err().to_string();
+            assert!(error.contains(argument) && error.contains("node.toml"), "{error}");
         }
         let error = parse(&file("volumes = ['/:/host']")).unwrap_err().to_string();
         assert!(error.contains("node.toml"), "{error}");
     }
 
     #[test]
-    fn a_variable_has_one_line_also_after_it_is_filled_in() {
+    fn variable_with_a_line_break_is_rejected_after_substitution() {
         let spec = parse(&file("[run]\nenv = { A = '${a}' }")).unwrap().spec.unwrap();
         assert!(fill(&spec, &[("a".to_owned(), "1\nSECRET".to_owned())].into()).is_err());
     }

@@ -17,10 +17,10 @@ pub struct DurationError(pub String);
 /// # Errors
 /// The text has no unit or an unclear one, is negative, or is no whole number of milliseconds.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
-    parsed(text.trim()).ok_or_else(|| DurationError(text.to_owned()))
+    try_parse(text.trim()).ok_or_else(|| DurationError(text.to_owned()))
 }
 
-fn parsed(text: &str) -> Option<Duration> {
+fn try_parse(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unclear_duration_is_refused() {
+    fn ambiguous_duration_is_rejected() {
         assert_eq!(parse("0"), Ok(Duration::ZERO));
         assert_eq!(parse("1.5m"), Ok(Duration::from_secs(90)));
         for bad in [
@@ -72,11 +72,11 @@ mod tests {
             (day, minute) in (select(vec!["d", "D", "day", "days"]), select(vec!["m", "min", "mins", "Minutes"])),
             (inside, between) in (select(vec!["", " "]), select(vec!["", " ", ", "])),
         ) {
-            let wanted = Duration::from_millis((days * 24 * 60 + minutes) * 60_000 + millis);
+            let expected = Duration::from_millis((days * 24 * 60 + minutes) * 60_000 + millis);
             let seconds = format!("{}.{:03}s", millis / 1000, millis % 1000);
-            prop_assert_eq!(parse(&format!(" {days}{inside}{day}{between}{minutes}{inside}{minute}{between}{seconds}\r\n")), Ok(wanted));
-            prop_assert_eq!(parse(&format!("{}ms", wanted.as_millis())), Ok(wanted));
-            prop_assert_eq!(parse(&format!("{wanted:?}")), Ok(wanted), "as messages print it");
+            prop_assert_eq!(parse(&format!(" {days}{inside}{day}{between}{minutes}{inside}{minute}{between}{seconds}\r\n")), Ok(expected));
+            prop_assert_eq!(parse(&format!("{}ms", expected.as_millis())), Ok(expected));
+            prop_assert_eq!(parse(&format!("{expected:?}")), Ok(expected), "as messages print it");
         }
     }
 }

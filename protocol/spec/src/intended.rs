@@ -4,7 +4,7 @@ use core::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::route::{ID, METHODS, fold_path};
+use crate::route::{ID_PLACEHOLDER, METHODS, normalize_path};
 use baton_base::limits::PAGE_BYTES_MAX;
 
 /// Entries of one release.
@@ -12,7 +12,7 @@ pub const INTENDED_MAX: usize = 32;
 
 /// Entry such as `503`, `/old 410` or `POST /orders/* 503`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IntendedAnswer {
+pub struct IntendedResponse {
     method: Option<String>,
     /// Path that stands for itself and, unless it is `/`, for all below it.
     path: Option<String>,
@@ -21,9 +21,9 @@ pub struct IntendedAnswer {
 
 /// Entries of a release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Intended(pub Vec<IntendedAnswer>);
+pub struct IntendedResponses(pub Vec<IntendedResponse>);
 
-impl FromStr for IntendedAnswer {
+impl FromStr for IntendedResponse {
     type Err = String;
 
     /// Takes the words in any order.
@@ -52,33 +52,37 @@ impl FromStr for IntendedAnswer {
     }
 }
 
-impl IntendedAnswer {
-    fn has_path(&self, folded: &str) -> bool {
-        let Some(own) = &self.path else { return true };
+impl IntendedResponse {
+    fn matches_path(&self, folded: &str) -> bool {
+        let Some(expected) = &self.path else { return true };
         let mut segments = folded.split('/').skip(1);
-        own.trim_matches('/').split('/').all(|wanted| {
-            segments.next().is_some_and(|segment| match wanted.strip_suffix('*') {
-                Some(beginning) => segment.starts_with(beginning),
-                None => wanted == ID || wanted == segment || fold_path(wanted) == segment,
+        expected.trim_matches('/').split('/').all(|pattern| {
+            segments.next().is_some_and(|segment| match pattern.strip_suffix('*') {
+                Some(prefix) => segment.starts_with(prefix),
+                None => {
+                    pattern == ID_PLACEHOLDER
+                        || pattern == segment
+                        || normalize_path(pattern) == segment
+                }
             })
         })
     }
 }
 
-impl Intended {
+impl IntendedResponses {
     /// Whether a status is intended for a route, such as `GET /orders/:id`. An empty route stands for an unknown one.
     pub fn covers(&self, route: &str, status: u16) -> bool {
         let (method, path) = route.split_once(' ').unwrap_or_default();
         self.0.iter().any(|entry| {
             entry.status == status
-                && entry.method.as_ref().is_none_or(|own| own == method)
-                && entry.has_path(path)
+                && entry.method.as_ref().is_none_or(|expected| expected == method)
+                && entry.matches_path(path)
         })
     }
 
     /// Whether a status is intended for the page or file at this path.
     pub fn covers_page(&self, path: &str, status: u16) -> bool {
-        self.covers(&format!("GET {}", fold_path(path)), status)
+        self.covers(&format!("GET {}", normalize_path(path)), status)
     }
 
     /// Whether some status of a class, such as 5 for 500 to 599, is intended for every route.
@@ -113,13 +117,13 @@ mod tests {
             ("/orders/17 503", "GET /orders/:id", true),
         ] {
             assert_eq!(
-                Intended(vec![entry.parse().unwrap()]).covers(route, 503),
+                IntendedResponses(vec![entry.parse().unwrap()]).covers(route, 503),
                 is_covered,
                 "{entry} {route}"
             );
         }
         for entry in ["", "200", "5xx", "/a", "403 404", "orders 503", "/a?b 503"] {
-            assert!(entry.parse::<IntendedAnswer>().is_err(), "{entry}");
+            assert!(entry.parse::<IntendedResponse>().is_err(), "{entry}");
         }
     }
 }

@@ -11,14 +11,14 @@ use baton_base::id::JobName;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSpec {
     /// Name and times of the job.
-    pub title: JobTitle,
+    pub title: JobSummary,
     /// Program and its arguments. A relative program is a file of the release.
     pub command: Vec<String>,
 }
 
 /// Part of a job that the leader needs, which may not have the release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobTitle {
+pub struct JobSummary {
     /// Name of the job, unique in its release.
     pub name: JobName,
     /// Times at which the job is due.

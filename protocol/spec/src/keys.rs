@@ -5,7 +5,7 @@ use baton_base::text::nearest;
 
 /// Unknown key in a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("unknown key \"{key}\"{}{}", self.hint(), self.choice())]
+#[error("unknown key \"{key}\"{}{}", self.hint(), self.allowed_keys())]
 pub struct UnknownKey {
     /// Key with its sections, such as `ready.htpp`.
     pub key: String,
@@ -23,7 +23,7 @@ impl UnknownKey {
         hint.unwrap_or_else(|| ".".to_owned())
     }
 
-    fn choice(&self) -> String {
+    fn allowed_keys(&self) -> String {
         let section = match self.section.as_str() {
             "" => "The file".to_owned(),
             section => format!("[{section}]"),
@@ -56,19 +56,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_misspelt_key_is_named_with_the_one_that_was_meant() {
+    fn misspelled_key_gets_a_suggestion() {
         let table: toml::Table = "intervall = 1".parse().unwrap();
-        let said = |section| check(&table, section, &["http", "interval"]).unwrap_err().to_string();
+        let message =
+            |section| check(&table, section, &["http", "interval"]).unwrap_err().to_string();
         let hint = "unknown key \"ready.intervall\"; did you mean \"ready.interval\"? ";
-        assert_eq!(said("ready"), format!("{hint}[ready] may have http, interval"));
-        assert!(said("").ends_with("The file may have http, interval"), "{}", said(""));
+        assert_eq!(message("ready"), format!("{hint}[ready] may have http, interval"));
+        assert!(message("").ends_with("The file may have http, interval"), "{}", message(""));
         assert_eq!(check(&table, "", &["intervall"]), Ok(()));
     }
 
     #[test]
-    fn a_key_like_no_other_gets_no_guess() {
+    fn dissimilar_key_gets_no_suggestion() {
         let table: toml::Table = "replicas = 1".parse().unwrap();
-        let said = check(&table, "run", &["command", "env"]).unwrap_err().to_string();
-        assert_eq!(said, "unknown key \"run.replicas\". [run] may have command, env");
+        let message = check(&table, "run", &["command", "env"]).unwrap_err().to_string();
+        assert_eq!(message, "unknown key \"run.replicas\". [run] may have command, env");
     }
 }

@@ -5,11 +5,11 @@
 
 pub mod container;
 pub mod duration;
+pub mod http_probe;
 pub mod intended;
 pub mod job;
 pub mod keys;
-pub mod question;
-mod reader;
+mod parser;
 pub mod route;
 pub mod runtime;
 pub mod schedule;

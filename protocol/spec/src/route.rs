@@ -4,10 +4,10 @@
 pub const METHODS: [&str; 7] = ["GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE"];
 
 /// Segment that stands for any id.
-pub const ID: &str = ":id";
+pub const ID_PLACEHOLDER: &str = ":id";
 
 /// Returns a path without its query and ids, and without any sign that a terminal, a shell or a chat gives a meaning.
-pub fn fold_path(path: &str) -> String {
+pub fn normalize_path(path: &str) -> String {
     let fold = |segment: &str| {
         let is_extension =
             |end: &str| end.len() <= 5 && end.starts_with(char::is_alphabetic) && is_name(end);
@@ -16,14 +16,14 @@ pub fn fold_path(path: &str) -> String {
             .filter(|(_, end)| is_extension(end))
             .map(|(stem, _)| stem.len());
         let (stem, extension) = segment.split_at(dot.unwrap_or(segment.len()));
-        format!("{}{extension}", if is_name(stem) { stem } else { ID })
+        format!("{}{extension}", if is_name(stem) { stem } else { ID_PLACEHOLDER })
     };
     Vec::from_iter(path.split(['?', '#']).next().unwrap_or_default().split('/').map(fold)).join("/")
 }
 
 /// Whether a programmer is likely to have chosen this word, as `v2` or `add-to-cart`, and not a database or a user.
 fn is_name(word: &str) -> bool {
-    let count = |is_such: fn(&u8) -> bool| word.bytes().filter(is_such).count();
+    let count = |predicate: fn(&u8) -> bool| word.bytes().filter(predicate).count();
     let digits = count(u8::is_ascii_digit);
     word.len() <= 30
         && count(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(byte)) == word.len()

@@ -23,7 +23,7 @@ pub const KEYS: [&str; 12] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs)]
-pub enum Tool {
+pub enum RuntimeTool {
     Node,
     Pnpm,
     Yarn,
@@ -37,7 +37,7 @@ pub enum Tool {
     Go,
 }
 
-impl Tool {
+impl RuntimeTool {
     /// Returns its key.
     pub fn name(self) -> String {
         format!("{self:?}").to_lowercase()
@@ -52,7 +52,7 @@ impl Tool {
     }
 
     /// Returns the programs that it brings, its own first.
-    pub fn programs(self) -> &'static [&'static str] {
+    pub fn executables(self) -> &'static [&'static str] {
         match self {
             Self::Node => &["node", "npm", "npx"],
             Self::Pnpm => &["pnpm"],
@@ -69,36 +69,36 @@ impl Tool {
     }
 
     /// Returns the tool that brings a program.
-    pub fn of_program(program: &str) -> Option<Self> {
-        use Tool::{Go, Gradle, Java, Maven, Node, Pnpm, Poetry, Python, Ruby, Uv, Yarn};
+    pub fn for_executable(executable: &str) -> Option<Self> {
+        use RuntimeTool::{Go, Gradle, Java, Maven, Node, Pnpm, Poetry, Python, Ruby, Uv, Yarn};
         [Node, Pnpm, Yarn, Python, Uv, Poetry, Ruby, Java, Maven, Gradle, Go]
             .into_iter()
-            .find(|it| it.programs().contains(&program))
+            .find(|it| it.executables().contains(&executable))
     }
 }
 
 /// Content of the section.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Runtime {
+pub struct RuntimeSpec {
     /// Beginning of the version of each tool, such as `22` or `3.13.1`; empty for the newest.
-    pub tools: BTreeMap<Tool, String>,
+    pub tools: BTreeMap<RuntimeTool, String>,
     /// Packages of the system, by Debian's names.
     pub packages: BTreeSet<String>,
 }
 
 /// Checks the names of packages, which become part of a command for people.
-pub(crate) fn packages(
+pub(crate) fn parse_packages(
     key: &'static str,
     names: Vec<String>,
 ) -> Result<BTreeSet<String>, SpecError> {
     let checked = |(at, name): (usize, String)| match name.trim().to_ascii_lowercase() {
-        _ if at >= PACKAGES_MAX => Err(SpecError::Address {
+        _ if at >= PACKAGES_MAX => Err(SpecError::InvalidValue {
             key,
             value: name,
             wanted: "among the first 100: name fewer packages",
         }),
-        clean if is_package(&clean) => Ok(clean),
-        _ => Err(SpecError::Address {
+        clean if is_package_name(&clean) => Ok(clean),
+        _ => Err(SpecError::InvalidValue {
             key,
             value: name,
             wanted: "the name of one package, such as libpq5",
@@ -108,14 +108,16 @@ pub(crate) fn packages(
 }
 
 /// Returns whether a text can be the name of a package.
-pub fn is_package(text: &str) -> bool {
+pub fn is_package_name(text: &str) -> bool {
     text.len() <= WORD_BYTES_MAX
         && text.starts_with(|it: char| it.is_ascii_alphanumeric())
-        && text.chars().all(|it| it.is_ascii_alphanumeric() || "+-._".contains(it))
+        && text
+            .chars()
+            .all(|character| character.is_ascii_alphanumeric() || "+-._".contains(character))
 }
 
-impl Runtime {
-    pub(crate) fn of(mut table: toml::Table) -> Result<Self, SpecError> {
+impl RuntimeSpec {
+    pub(crate) fn from_table(mut table: toml::Table) -> Result<Self, SpecError> {
         let names = table.remove("packages").map(toml::Value::try_into).transpose();
         let names = names.map_err(|_| {
             SpecError::Runtime(
@@ -123,7 +125,7 @@ impl Runtime {
             )
         })?;
         let mut runtime = Self {
-            packages: packages("runtime.packages", names.unwrap_or_default())?,
+            packages: parse_packages("runtime.packages", names.unwrap_or_default())?,
             ..Self::default()
         };
         for (name, value) in table {
@@ -137,7 +139,7 @@ impl Runtime {
                     )));
                 }
             };
-            let version = version_in(&text).ok_or_else(|| {
+            let version = parse_version(&text).ok_or_else(|| {
                 SpecError::Runtime(format!("{name}: write the beginning of one version in quotes, such as \"22\" or \"3.13\", or \"latest\""))
             })?;
             let tool = toml::Value::String(name)
@@ -145,13 +147,13 @@ impl Runtime {
                 .map_err(|it: toml::de::Error| SpecError::Toml(it.to_string()))?;
             runtime.tools.insert(tool, version.to_owned());
         }
-        let needs = [
-            (Tool::Pnpm, Tool::Node),
-            (Tool::Yarn, Tool::Node),
-            (Tool::Maven, Tool::Java),
-            (Tool::Gradle, Tool::Java),
+        let requirements = [
+            (RuntimeTool::Pnpm, RuntimeTool::Node),
+            (RuntimeTool::Yarn, RuntimeTool::Node),
+            (RuntimeTool::Maven, RuntimeTool::Java),
+            (RuntimeTool::Gradle, RuntimeTool::Java),
         ];
-        match needs.iter().find(|(tool, base)| {
+        match requirements.iter().find(|(tool, base)| {
             runtime.tools.contains_key(tool) && !runtime.tools.contains_key(base)
         }) {
             Some((tool, base)) => Err(SpecError::Runtime(format!(
@@ -170,12 +172,12 @@ impl Runtime {
 }
 
 /// Returns the numbers of a version, which people also write as `v22` and `22.x`.
-fn version_in(text: &str) -> Option<&str> {
+fn parse_version(text: &str) -> Option<&str> {
     if matches!(text, "latest" | "*") {
         return Some("");
     }
     let numbers = text.trim_start_matches('v').trim_end_matches(".x").trim_end_matches(".*");
-    let is_number = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit());
+    let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     (numbers.len() <= WORD_BYTES_MAX && numbers.split('.').all(is_number)).then_some(numbers)
 }
 
@@ -184,7 +186,7 @@ mod tests {
     use crate::service::parse;
 
     #[test]
-    fn a_version_is_the_beginning_of_one_however_it_is_spelled() {
+    fn version_spellings_are_normalized_and_invalid_values_rejected() {
         let file = |keys: &str| {
             parse(&format!("[run]\ncommand = ['a']\n[ready]\ntcp = 80\n[runtime]\n{keys}"))
         };
@@ -193,7 +195,7 @@ mod tests {
         for spelled in ["node = 22", "node = ' v22 '", "node = '22.x'"] {
             assert_eq!(file(spelled).as_ref(), Ok(&clean));
         }
-        for (keys, said) in [
+        for (keys, message) in [
             ("python = 3.10", "in quotes"),
             ("node = '>=22'", "one version"),
             ("node = '22 --channel x'", "one version"),
@@ -202,7 +204,7 @@ mod tests {
             ("packages = ['a; b']", "one package"),
             ("node = '22'\n[container]", "image"),
         ] {
-            assert!(file(keys).unwrap_err().to_string().contains(said), "{keys}");
+            assert!(file(keys).unwrap_err().to_string().contains(message), "{keys}");
         }
     }
 }

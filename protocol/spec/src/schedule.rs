@@ -73,7 +73,7 @@ impl Schedule {
         let cron = self.cron().ok();
         let next = move |last: &LocalTime| cron.as_ref()?.find_next_occurrence(last, false).ok();
         let times = core::iter::successors(zone.zoned(start).map(LocalTime), next).skip(1);
-        times.map(|it| UnixTime(it.0.timestamp().as_second().unsigned_abs()))
+        times.map(|time| UnixTime(time.0.timestamp().as_second().unsigned_abs()))
     }
 
     /// Returns whether the text is longer than a release may have it.
@@ -147,14 +147,14 @@ mod tests {
         let berlin =
             TimeZone { rule: "CET-1CEST,M3.5.0,M10.5.0/3".to_owned(), ..TimeZone::default() };
         let start = UnixTime(start.parse::<Timestamp>().unwrap().as_second().unsigned_abs());
-        let shown = |it: UnixTime| {
-            Timestamp::from_second(it.0.cast_signed()).unwrap().strftime("%d %H:%M").to_string()
+        let shown = |time: UnixTime| {
+            Timestamp::from_second(time.0.cast_signed()).unwrap().strftime("%d %H:%M").to_string()
         };
         schedule.parse::<Schedule>().unwrap().after(start, &berlin).take(count).map(shown).collect()
     }
 
     #[test]
-    fn a_nightly_job_is_due_once_on_both_days_on_which_the_clocks_change() {
+    fn nightly_job_is_due_once_when_daylight_saving_time_changes() {
         let spring = due("30 2 * * *", "2030-03-30T00:00Z", 3);
         assert_eq!(spring, ["30 01:30", "31 01:00", "01 00:30"]);
         let fall = due("30 2 * * *", "2030-10-26T00:00Z", 3);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schedule_is_refused_with_its_cause() {
+    fn invalid_schedule_is_rejected_with_its_cause() {
         for (text, cause) in [
             ("", "has 0 fields"),
             ("0 0 3 * * *", "has 6 fields"),

@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::container::ContainerSpec;
-use super::job::{JobSpec, JobTitle};
-use super::question::HttpQuestion;
+use super::http_probe::HttpProbeOptions;
+use super::job::{JobSpec, JobSummary};
 use super::site::SiteRules;
-use super::task::{TaskSpec, TaskTitle};
+use super::task::{TaskSpec, TaskSummary};
 pub use super::template::TemplateError;
-use crate::intended::Intended;
-pub use crate::reader::{
-    BuildSpec, EXAMPLE, ImageRecipe, Install, LEAST_FILE, Recipe, ServiceFile, SpecError, fill,
-    http_port, parse, variables,
+use crate::intended::IntendedResponses;
+pub use crate::parser::{
+    BuildRecipe, BuildSpec, EXAMPLE, ImageRecipe, InstallStep, MINIMAL_FILE, ServiceFile,
+    SpecError, fill, http_port, parse, variables,
 };
 use baton_base::codec::{Field, Variant};
 use baton_base::id::WorkerName;
@@ -31,17 +31,17 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceSpec {
     /// Start and stop of the service.
-    pub run: Run,
+    pub run: ProcessSpec,
     /// Check that the service is ready.
     pub ready: Readiness,
     /// Removal of the service from traffic.
-    pub drain: Drain,
+    pub drain: DrainSpec,
     /// Commands that run once for each release and group, in order.
     pub tasks: Vec<TaskSpec>,
     /// Directories with static files. While two releases are in service, each has the files of both there.
     pub assets: Vec<SafePath>,
     /// Further processes, which get no requests. They also have the variables of `run`.
-    pub workers: BTreeMap<WorkerName, Run>,
+    pub workers: BTreeMap<WorkerName, ProcessSpec>,
     /// Settings for all these processes, if the release is an image.
     pub container: Option<ContainerSpec>,
     /// Whether the release has no process of its own: a web server or PHP-FPM reads its files.
@@ -70,29 +70,29 @@ pub struct ServiceSpec {
 
 impl ServiceSpec {
     /// Whether the release needs a process, and has neither a command nor an image, so that only a unit of the server can start it.
-    pub fn needs_own_unit(&self) -> bool {
+    pub fn needs_custom_unit(&self) -> bool {
         self.run.command.is_empty() && self.container.is_none() && !self.is_files
     }
 
     /// Returns the settings of the main process and of each worker.
-    pub fn processes(&self) -> impl Iterator<Item = &Run> {
+    pub fn processes(&self) -> impl Iterator<Item = &ProcessSpec> {
         [&self.run].into_iter().chain(self.workers.values())
     }
 
     /// Returns the names and times of the tasks.
-    pub fn titles(&self) -> Vec<TaskTitle> {
+    pub fn task_summaries(&self) -> Vec<TaskSummary> {
         self.tasks.iter().map(|task| task.title.clone()).collect()
     }
 
     /// Returns the names and times of the jobs.
-    pub fn job_titles(&self) -> Vec<JobTitle> {
+    pub fn job_summaries(&self) -> Vec<JobSummary> {
         self.jobs.iter().map(|job| job.title.clone()).collect()
     }
 }
 
 /// Settings for starting and stopping a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Run {
+pub struct ProcessSpec {
     /// Program and its arguments. A relative program is a file of the release. Empty if a unit or an image names it.
     pub command: Vec<String>,
     /// Environment variables, added to a small fixed set.
@@ -103,9 +103,9 @@ pub struct Run {
     pub stop_timeout: Duration,
 }
 
-impl Run {
+impl ProcessSpec {
     /// Settings of a release without a command, which a systemd unit of the server starts.
-    pub fn by_unit() -> Self {
+    pub fn for_custom_unit() -> Self {
         let (env, stop_timeout) = (BTreeMap::new(), Duration::from_secs(10));
         Self { command: Vec::new(), env, stop_signal: None, stop_timeout }
     }
@@ -120,7 +120,7 @@ impl Run {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readiness {
     /// The probe.
-    pub probe: Probe,
+    pub probe: ReadinessProbe,
     /// Time between two probes.
     pub interval: Duration,
     /// Time limit for one answer.
@@ -129,53 +129,57 @@ pub struct Readiness {
     pub deadline: Duration,
     /// Details of a probe by HTTP.
     #[serde(with = "Field::<3>")]
-    pub question: HttpQuestion,
+    pub question: HttpProbeOptions,
     /// Paths that must work, beside the front page that each visit asks for. An empty list turns the visit off.
     #[serde(with = "Field::<5>")]
     pub pages: Option<Vec<String>>,
     /// Answers that are no failures.
     #[serde(with = "Field::<6>")]
-    pub intended: Intended,
+    pub intended: IntendedResponses,
 }
 
 impl Readiness {
     /// Returns the default settings for a probe.
-    pub fn by(probe: Probe) -> Self {
+    pub fn with_probe(probe: ReadinessProbe) -> Self {
         let [interval, timeout, deadline] = [1, 2, 60].map(Duration::from_secs);
         Self {
             probe,
             interval,
             timeout,
             deadline,
-            question: HttpQuestion::default(),
+            question: HttpProbeOptions::default(),
             pages: None,
-            intended: Intended::default(),
+            intended: IntendedResponses::default(),
         }
     }
 
     /// Returns the pages of a visit; `None` if there is no visit. `has_site` says that a balancer reaches the service by HTTP.
-    pub fn visited(&self, front: &str, has_site: bool) -> Option<Vec<String>> {
+    pub fn pages_to_visit(&self, front_page: &str, has_site: bool) -> Option<Vec<String>> {
         let is_on = match (&self.pages, &self.probe) {
             (Some(pages), _) => !pages.is_empty(),
-            (None, Probe::Http(_)) => true,
-            (None, Probe::Grpc(_)) => false,
-            (None, Probe::Tcp(_) | Probe::Command(_) | Probe::Nothing(())) => has_site,
+            (None, ReadinessProbe::Http(_)) => true,
+            (None, ReadinessProbe::Grpc(_)) => false,
+            (
+                None,
+                ReadinessProbe::Tcp(_) | ReadinessProbe::Command(_) | ReadinessProbe::Nothing(()),
+            ) => has_site,
         };
         // A site whose probe asks for its login may have no other page that shows its styles.
         let login = || Vec::from_iter(self.probe.path().filter(|path| path.contains("login")));
-        let further = self.pages.clone().unwrap_or_else(login).into_iter().filter(|it| it != front);
-        is_on.then(|| [front.to_owned()].into_iter().chain(further).collect())
+        let further =
+            self.pages.clone().unwrap_or_else(login).into_iter().filter(|it| it != front_page);
+        is_on.then(|| [front_page.to_owned()].into_iter().chain(further).collect())
     }
 
     /// Returns the path at which a balancer gets the same answer with a plain request, if there is one.
     pub fn path(&self) -> Option<String> {
-        self.probe.path().filter(|_| self.question == HttpQuestion::default())
+        self.probe.path().filter(|_| self.question == HttpProbeOptions::default())
     }
 }
 
 /// Readiness probe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Probe {
+pub enum ReadinessProbe {
     /// `GET` of an address.
     Http(String),
     /// TCP connection to `host:port`.
@@ -191,7 +195,7 @@ pub enum Probe {
 /// Bytes of a probe path that a header carries. Longer paths are unlikely to be health checks.
 const PATH_BYTES_MAX: usize = 256;
 
-impl Probe {
+impl ReadinessProbe {
     /// Returns the path of an HTTP probe, if it is the same on every node.
     pub fn path(&self) -> Option<String> {
         let Self::Http(url) = self else { return None };
@@ -203,7 +207,7 @@ impl Probe {
 
 /// Settings for taking a service out of traffic before it is stopped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Drain {
+pub struct DrainSpec {
     /// `IP:port` on which the service listens. Drained means that no established connection to it is left. 0.0.0.0
     /// stands for every address. Without this key, each node takes the group's port at every address.
     pub listen: Option<String>,

@@ -15,7 +15,7 @@ pub const CLOSED_MAX: usize = 64;
 pub const PATH_BYTES_MAX: usize = 120;
 
 /// Stars in one entry of `closed`. Each one multiplies the work of nginx for a long request path.
-const STARS_MAX: usize = 2;
+const WILDCARDS_MAX: usize = 2;
 
 /// Beginning of an entry that holds in each directory.
 pub const ANY_DIRECTORY: &str = "**/";
@@ -34,18 +34,18 @@ pub struct SiteRules {
 /// Reason why a value under `[files]` is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("files.{key}: {path:?} {fault}")]
-pub struct RuleError {
+pub struct SiteRuleError {
     /// Key that has the value.
     pub key: &'static str,
     /// Value.
     pub path: String,
     /// Fault of the value.
-    pub fault: Fault,
+    pub fault: SiteRuleFault,
 }
 
 /// Fault of a value under `[files]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum SiteRuleFault {
     /// The path is empty, or leaves the release.
     #[error("is not a path inside the release, such as public/docs")]
     Outside,
@@ -78,54 +78,55 @@ pub enum Fault {
 }
 
 /// Returns a path without the beginning and the end that people also write, as in `./dist/` and `/vendor`.
-fn trimmed(text: &str) -> String {
+fn normalize(text: &str) -> String {
     let text = text.trim().trim_end_matches('/');
     let inside = text.strip_prefix("./").unwrap_or(text).trim_start_matches('/');
     if inside == "." { String::new() } else { inside.to_owned() }
 }
 
-fn check_path(path: &str) -> Result<(), Fault> {
+fn check_path(path: &str) -> Result<(), SiteRuleFault> {
     if path.len() > PATH_BYTES_MAX {
-        return Err(Fault::TooLong);
+        return Err(SiteRuleFault::TooLong);
     }
     match path.parse::<SafePath>().is_err() || path.contains(|c: char| c.is_control() || c == '\\')
     {
-        true => Err(Fault::Outside),
+        true => Err(SiteRuleFault::Outside),
         false => Ok(()),
     }
 }
 
-fn check_plain(path: &str) -> Result<(), Fault> {
+fn check_plain(path: &str) -> Result<(), SiteRuleFault> {
     check_path(path)?;
     let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+@".contains(c));
-    if is_plain { Ok(()) } else { Err(Fault::Characters) }
+    if is_plain { Ok(()) } else { Err(SiteRuleFault::Characters) }
 }
 
 /// Checks the entries of `closed`.
 ///
 /// # Errors
 /// The list is too long, or an entry is no path inside a release.
-pub fn check_closed(entries: &[String]) -> Result<(), RuleError> {
+pub fn check_closed(entries: &[String]) -> Result<(), SiteRuleError> {
     for (position, entry) in entries.iter().enumerate() {
         let path = entry.strip_prefix(ANY_DIRECTORY).unwrap_or(entry);
-        let is_odd =
-            path.contains("**") || path.matches('*').count() > STARS_MAX || path.starts_with('!');
+        let is_odd = path.contains("**")
+            || path.matches('*').count() > WILDCARDS_MAX
+            || path.starts_with('!');
         let fault = if position >= CLOSED_MAX {
-            Some(Fault::TooMany)
+            Some(SiteRuleFault::TooMany)
         } else if is_odd {
-            Some(Fault::Pattern)
+            Some(SiteRuleFault::Pattern)
         } else {
             check_path(path).err()
         };
         if let Some(fault) = fault {
-            return Err(RuleError { key: "closed", path: entry.clone(), fault });
+            return Err(SiteRuleError { key: "closed", path: entry.clone(), fault });
         }
     }
     Ok(())
 }
 
 /// Returns whether a name fits a pattern in which `*` stands for any text.
-pub fn fits(pattern: &str, name: &str) -> bool {
+pub fn matches_glob(pattern: &str, name: &str) -> bool {
     let (pattern, name) = (pattern.to_ascii_lowercase(), name.to_ascii_lowercase());
     let Some((first, others)) = pattern.split_once('*') else { return pattern == name };
     let (middle, last) = others.rsplit_once('*').unwrap_or(("", others));
@@ -134,23 +135,24 @@ pub fn fits(pattern: &str, name: &str) -> bool {
 }
 
 /// Returns whether an entry of `closed` covers a path of the release, itself or by one of its parents.
-pub fn closes(entry: &str, path: &str) -> bool {
+pub fn blocks(entry: &str, path: &str) -> bool {
     let names = Vec::from_iter(path.split('/'));
     let (patterns, starts) = match entry.strip_prefix(ANY_DIRECTORY) {
         Some(rest) => (Vec::from_iter(rest.split('/')), names.len()),
         None => (Vec::from_iter(entry.split('/')), 1),
     };
     let mut windows = names.windows(patterns.len()).take(starts);
-    windows.any(|names| patterns.iter().zip(names).all(|(pattern, name)| fits(pattern, name)))
+    windows
+        .any(|names| patterns.iter().zip(names).all(|(pattern, name)| matches_glob(pattern, name)))
 }
 
 impl SiteRules {
     /// Returns the rules for values as people write them. A fallback without a root lies at the top of the release.
-    pub(super) fn written(root: Option<&str>, closed: &[String], fallback: Option<&str>) -> Self {
+    pub(super) fn from_raw(root: Option<&str>, closed: &[String], fallback: Option<&str>) -> Self {
         Self {
-            root: root.map(trimmed).or_else(|| fallback.map(|_| String::new())),
-            closed: closed.iter().map(|entry| trimmed(entry)).collect(),
-            fallback: fallback.map(trimmed),
+            root: root.map(normalize).or_else(|| fallback.map(|_| String::new())),
+            closed: closed.iter().map(|entry| normalize(entry)).collect(),
+            fallback: fallback.map(normalize),
         }
     }
 
@@ -168,19 +170,19 @@ impl SiteRules {
     }
 
     /// Checks the values beside the paths of `writable`.
-    pub(super) fn check(&self, writable: &[SafePath]) -> Result<(), RuleError> {
+    pub(super) fn check(&self, writable: &[SafePath]) -> Result<(), SiteRuleError> {
         check_closed(&self.closed)?;
         for (key, path) in self.fixed_paths() {
-            let refused = |fault| RuleError { key, path: path.clone(), fault };
+            let refused = |fault| SiteRuleError { key, path: path.clone(), fault };
             check_plain(&path).map_err(refused)?;
             if writable.iter().any(|parent| Path::new(&path).starts_with(parent)) {
-                return Err(refused(Fault::Writable));
+                return Err(refused(SiteRuleFault::Writable));
             }
-            if let Some(entry) = self.closed.iter().find(|entry| closes(entry, &path)) {
-                return Err(RuleError {
+            if let Some(entry) = self.closed.iter().find(|entry| blocks(entry, &path)) {
+                return Err(SiteRuleError {
                     key: "closed",
                     path: entry.clone(),
-                    fault: Fault::ClosesAll,
+                    fault: SiteRuleFault::ClosesAll,
                 });
             }
         }
@@ -191,9 +193,11 @@ impl SiteRules {
                 && !page.split('/').any(|name| name.starts_with('.'))
         };
         match self.fallback.as_ref().filter(|page| !is_page(page)) {
-            Some(page) => {
-                Err(RuleError { key: "fallback", path: page.clone(), fault: Fault::NoPage })
-            }
+            Some(page) => Err(SiteRuleError {
+                key: "fallback",
+                path: page.clone(),
+                fault: SiteRuleFault::NoPage,
+            }),
             None => Ok(()),
         }
     }
@@ -222,23 +226,23 @@ mod tests {
     #[test]
     fn values_that_could_harm_a_server_are_refused() {
         for (lines, fault) in [
-            ("root = '../etc'", Fault::Outside),
-            ("root = 'a; root /etc'", Fault::Characters),
-            ("root = '$host'", Fault::Characters),
-            ("root = 'cache/site'", Fault::Writable),
-            ("fallback = 'cache/index.html'", Fault::Writable),
-            ("fallback = 'config.php'", Fault::NoPage),
-            ("fallback = '.secret/a.html'", Fault::NoPage),
-            ("closed = ['/']", Fault::Outside),
-            ("closed = ['a/**/b']", Fault::Pattern),
-            ("closed = ['!a']", Fault::Pattern),
-            ("closed = [\"a\\nb\"]", Fault::Outside),
-            ("root = 'public'\nclosed = ['pub*']", Fault::ClosesAll),
+            ("root = '../etc'", SiteRuleFault::Outside),
+            ("root = 'a; root /etc'", SiteRuleFault::Characters),
+            ("root = '$host'", SiteRuleFault::Characters),
+            ("root = 'cache/site'", SiteRuleFault::Writable),
+            ("fallback = 'cache/index.html'", SiteRuleFault::Writable),
+            ("fallback = 'config.php'", SiteRuleFault::NoPage),
+            ("fallback = '.secret/a.html'", SiteRuleFault::NoPage),
+            ("closed = ['/']", SiteRuleFault::Outside),
+            ("closed = ['a/**/b']", SiteRuleFault::Pattern),
+            ("closed = ['!a']", SiteRuleFault::Pattern),
+            ("closed = [\"a\\nb\"]", SiteRuleFault::Outside),
+            ("root = 'public'\nclosed = ['pub*']", SiteRuleFault::ClosesAll),
         ] {
-            let refusal = rules(lines).unwrap_err();
+            let rejection = rules(lines).unwrap_err();
             assert!(
-                matches!(&refusal, SpecError::Site(error) if error.fault == fault),
-                "{lines}: {refusal}"
+                matches!(&rejection, SpecError::Site(error) if error.fault == fault),
+                "{lines}: {rejection}"
             );
         }
     }
@@ -252,7 +256,7 @@ mod tests {
             ("**/*.sql", "backup/dump.sql", "dump.sql.html"),
             ("plugins/*/config", "plugins/a/config/b", "plugins/config"),
         ] {
-            assert!(closes(entry, closed) && !closes(entry, open), "{entry}");
+            assert!(blocks(entry, closed) && !blocks(entry, open), "{entry}");
         }
     }
 }

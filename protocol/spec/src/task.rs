@@ -12,7 +12,7 @@ use baton_base::id::TaskName;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskSpec {
     /// Name and time of the task.
-    pub title: TaskTitle,
+    pub title: TaskSummary,
     /// Program and its arguments. A relative program is a file of the release.
     pub command: Vec<String>,
     /// Time that the task may take. After that it is killed.
@@ -22,7 +22,8 @@ pub struct TaskSpec {
 /// Part of a task that servers without the release need, too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct TaskTitle {
+#[cfg_attr(feature = "schemas", schemars(rename = "TaskTitle"))]
+pub struct TaskSummary {
     /// Name of the task, unique in its release.
     pub name: TaskName,
     /// Time of the task.

@@ -29,7 +29,8 @@ pub(super) fn fill(
             rest = after;
             continue;
         }
-        let (name, after) = name_of(after).ok_or_else(|| TemplateError::Malformed(text.into()))?;
+        let (name, after) =
+            split_name(after).ok_or_else(|| TemplateError::Malformed(text.into()))?;
         filled.push_str(&value(name).ok_or_else(|| TemplateError::Missing(name.into()))?);
         rest = after;
     }
@@ -44,7 +45,7 @@ pub(super) fn fill_from(
     fill(text, |name| values.get(name).cloned())
 }
 
-fn name_of(text: &str) -> Option<(&str, &str)> {
+fn split_name(text: &str) -> Option<(&str, &str)> {
     let (name, after) = text.split_once('}')?;
     let allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
     (!name.is_empty() && name.chars().all(allowed)).then_some((name, after))
@@ -59,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_replaced_and_doubled_signs_are_not() {
+    fn variables_are_substituted_unless_escaped() {
         assert_eq!(filled("a:${port}/${port}$"), Ok("a:80/80$".into()));
         assert_eq!(filled("sh -c 'echo $${HOME} $PATH'"), Ok("sh -c 'echo ${HOME} $PATH'".into()));
         assert_eq!(filled("${prot}"), Err(TemplateError::Missing("prot".into())));

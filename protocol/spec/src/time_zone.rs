@@ -32,7 +32,7 @@ impl TimeZone {
 
     /// Formats a time as the clocks of this zone show it: `2030-12-24 03:30 CET`.
     pub fn describe(&self, time: UnixTime) -> String {
-        let shown = self.zoned(time).map(|it| it.strftime("%Y-%m-%d %H:%M %Z").to_string());
+        let shown = self.zoned(time).map(|zoned| zoned.strftime("%Y-%m-%d %H:%M %Z").to_string());
         shown.unwrap_or_else(|| format!("{} s after 1970", time.0))
     }
 

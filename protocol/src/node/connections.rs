@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::node::Node;
 use crate::node::event::Output;
-use crate::node::sessions::{Denied, SessionTrust};
+use crate::node::sessions::{SessionError, SessionTrust};
 use crate::replica;
 use crate::wire::Message;
 use baton_base::id::NodeId;
@@ -15,7 +15,7 @@ use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::{consensus, swarm};
 
 impl Node {
-    pub(super) fn take_connection(&mut self, now: Instant, event: ConnectionEvent) {
+    pub(super) fn handle_connection_event(&mut self, now: Instant, event: ConnectionEvent) {
         match event {
             ConnectionEvent::Connected { node, level, .. } => {
                 if let Err(denied) = self.sessions.open(node) {
@@ -30,8 +30,8 @@ impl Node {
                 self.levels.close(node);
                 self.membership.handle(now, membership::Input::Connection(event));
                 self.replica.handle(now, replica::Input::Down(node));
-                self.tell_voter(now, consensus::Input::PeerLost(node));
-                if self.leader == Some(node) && !self.has_seat() {
+                self.send_to_voter(now, consensus::Input::PeerLost(node));
+                if self.leader == Some(node) && !self.is_voting() {
                     self.set_leader(now, None);
                 }
             }
@@ -45,16 +45,21 @@ impl Node {
         self.outputs.push_back(Output::Connection(ConnectionCommand::HangUp { node, reason }));
     }
 
-    pub(super) fn take_proof(&mut self, now: Instant, from: NodeId, certificate: &NodeCertificate) {
-        let fleet = self.replica.fleet();
+    pub(super) fn handle_proof(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        certificate: &NodeCertificate,
+    ) {
+        let cluster = self.replica.cluster();
         if self.removals.contains(from) {
-            return self.hang_up(from, Denied::Removed.to_string());
+            return self.hang_up(from, SessionError::Removed.to_string());
         }
-        let vouched = self.config.voters.vouch_for(from, fleet.applied());
-        match self.sessions.prove(self.config.mesh, fleet, vouched, from, certificate) {
+        let vouched = self.config.voters.vouch_for(from, cluster.applied());
+        match self.sessions.prove(self.config.mesh, cluster, vouched, from, certificate) {
             Err(denied) => {
-                if denied == Denied::Removed {
-                    self.tell_takeover(from); // a lost voter that is back must stop voting
+                if denied == SessionError::Removed {
+                    self.send_takeover(from); // a lost voter that is back must stop voting
                 }
                 self.hang_up(from, denied.to_string());
             }
@@ -66,36 +71,36 @@ impl Node {
     }
 
     fn admit(&mut self, now: Instant, node: NodeId) {
-        if self.levels.is_below(node, self.fleet().level()) {
-            return self.refuse_old(now, node);
+        if self.levels.is_below(node, self.cluster().level()) {
+            return self.reject_outdated(now, node);
         }
         self.outputs.push_back(Output::Admit(node));
         self.membership.handle(now, membership::Input::Admitted { node });
-        self.tell_voter(now, consensus::Input::PeerConnected(node));
-        self.tell_removals(node);
-        self.tell_takeover(node);
-        self.tell_addresses(node);
+        self.send_to_voter(now, consensus::Input::PeerConnected(node));
+        self.send_removals(node);
+        self.send_takeover(node);
+        self.send_changed_addresses(node);
         if !self.is_member() {
-            self.apply_to(now, node);
+            self.request_admission_from(now, node);
         }
     }
 
-    pub(super) fn follow_roster(&mut self, now: Instant) {
-        let fleet = self.replica.fleet();
-        if fleet.members().is_empty() {
+    pub(super) fn apply_roster(&mut self, now: Instant) {
+        let cluster = self.replica.cluster();
+        if cluster.members().is_empty() {
             return;
         }
         let roster = Arc::clone(self.replica.roster());
         let nodes = roster.len();
-        let changed = self.sessions.follow(self.config.node, fleet, &self.config.voters);
+        let changed = self.sessions.apply_roster(self.config.node, cluster, &self.config.voters);
         self.membership.handle(now, membership::Input::Roster(roster));
         self.swarm.handle(now, swarm::Input::MeshSize { nodes });
-        for (node, standing) in changed {
-            match standing {
+        for (node, trust) in changed {
+            match trust {
                 SessionTrust::Member => self.admit(now, node),
                 _ => self.hang_up(node, "it is no member of the mesh".to_owned()),
             }
         }
-        self.refuse_old_members(now);
+        self.reject_outdated_members(now);
     }
 }

@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use crate::node::Node;
 use baton_base::id::GroupName;
 use baton_base::time::Instant;
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::settings::definition::LocalDefinition;
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::settings::definition::LocalDefinition;
 use baton_rollout::slot::Slot;
 
 impl Node {
     /// Returns for each slot of a group whether it is to give up its port.
     pub(super) fn moving_slots(&self, name: &GroupName) -> [bool; 2] {
         let definition =
-            self.fleet().groups().get(name).and_then(|group| group.settings.definition.as_ref());
+            self.cluster().groups().get(name).and_then(|group| group.settings.definition.as_ref());
         let fixed = self.config.fixed_ports.get(name).copied().unwrap_or_default();
         definition
             .zip(self.config.groups.get(name))
-            .map(|(definition, present)| definition.layout.moving_slots(*present, fixed))
+            .map(|(definition, current)| definition.layout.moving_slots(*current, fixed))
             .unwrap_or_default()
     }
 
@@ -30,13 +30,13 @@ impl Node {
     ) -> Option<BTreeMap<GroupName, LocalDefinition>> {
         // An old state of the log may lack a group whose service runs.
         let mut all = self
-            .fleet()
+            .cluster()
             .definitions_for(self.id(), has_table)
             .filter(|_| self.agent.has_current_log())?;
         for (name, definition) in &mut all {
             for slot in Slot::BOTH {
                 if slot.pick(self.moving_slots(name)) && !self.agent.is_vacant(now, name, slot) {
-                    definition.layout.hold(slot, *self.config.groups.get(name)?);
+                    definition.layout.keep_port(slot, *self.config.groups.get(name)?);
                 }
             }
         }
@@ -44,11 +44,11 @@ impl Node {
     }
 
     /// Whether this is a request to begin before the log has the node's new ports. The leader compares the balancers with those.
-    pub(super) fn awaits_announcement(&self, command: &Command) -> bool {
-        let Command::Begin { permit, .. } = command else { return false };
+    pub(super) fn awaits_announcement(&self, command: &ClusterCommand) -> bool {
+        let ClusterCommand::Begin { permit, .. } = command else { return false };
         let is_unannounced = || {
-            let name = &self.fleet().permits().get(permit)?.step()?.group;
-            let group = self.fleet().groups().get(name)?;
+            let name = &self.cluster().permits().get(permit)?.step()?.group;
+            let group = self.cluster().groups().get(name)?;
             let differs = group.members.get(&self.id())?.ports != *self.config.groups.get(name)?;
             Some(differs && !group.settings.edits.former_ports.is_empty())
         };

@@ -1,6 +1,6 @@
 //! Inputs and outputs of a [`Node`](super::Node), and the requests of people.
 
-use crate::node::settings::Offer;
+use crate::node::settings::ProcessSettings;
 use baton_base::disk::{WriteBatch, WriteToken};
 use baton_base::id::{
     GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, NodeId, NodeName, PermitId, ReleaseId,
@@ -15,30 +15,30 @@ use baton_mesh::trust::certificate::{ServerRights, SignedGrant};
 use baton_mesh::trust::credential::SignedCredential;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_rollout::agent::balancer::BalancerStatus;
+use baton_rollout::agent::config_warning::BalancerConfigWarning;
 use baton_rollout::agent::controller::ServiceAction;
-use baton_rollout::agent::gates::{GateResult, Measurement};
-use baton_rollout::agent::jobs::{JobAction, Leftover};
+use baton_rollout::agent::gates::{GateMeasurement, GateResult};
+use baton_rollout::agent::jobs::{JobAction, LeftoverProcesses};
 use baton_rollout::agent::releases::{StoreCommand, StoreEvent};
-use baton_rollout::agent::remark::Remark;
-use baton_rollout::agent::removed_groups::Remains;
+use baton_rollout::agent::removed_groups::ServiceRemains;
 use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::agent::task::TaskAction;
-use baton_rollout::agent::visit::Site;
-use baton_rollout::agent::visit::real_site::{SiteOrder, SiteVisit};
-use baton_rollout::agent::worker_orders::WorkerOrder;
-use baton_rollout::fleet::balancers::CertificateReport;
-use baton_rollout::fleet::command::{Direction, Order};
-use baton_rollout::fleet::job::RunId;
-use baton_rollout::fleet::maintenance::{MaintenanceKind, WorkState};
-use baton_rollout::fleet::policy::PolicyChange;
-use baton_rollout::fleet::settings::definition::{Builder, Domains, Layout};
-use baton_rollout::fleet::settings::lines::LinesOrder;
-use baton_rollout::fleet::settings::newcomers::ParityReport;
-use baton_rollout::fleet::settings::revision::Change;
-use baton_rollout::fleet::signed_command::OutsideOrder;
-use baton_rollout::fleet::suspension::Closure;
-use baton_rollout::fleet::task::TaskOutcome;
-use baton_rollout::fleet::way_back::RollbackLimits;
+use baton_rollout::agent::visit::BalancerSite;
+use baton_rollout::agent::visit::real_site::{SiteVisitRequest, SiteVisitResult};
+use baton_rollout::agent::worker_limits::WorkerLimits;
+use baton_rollout::cluster::balancers::CertificateReport;
+use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
+use baton_rollout::cluster::job::RunId;
+use baton_rollout::cluster::maintenance::{MaintenanceKind, WorkState};
+use baton_rollout::cluster::policy::PolicyChange;
+use baton_rollout::cluster::rollback::RollbackLimits;
+use baton_rollout::cluster::settings::consistency::ConsistencyReport;
+use baton_rollout::cluster::settings::definition::{BuildLocation, GroupDomains, ServiceLayout};
+use baton_rollout::cluster::settings::revision::SealedChange;
+use baton_rollout::cluster::settings::snippets::SnippetsCommand;
+use baton_rollout::cluster::signed_command::ExternallySignedCommand;
+use baton_rollout::cluster::suspension::ClosureReport;
+use baton_rollout::cluster::task::TaskOutcome;
 use baton_rollout::slot::InstanceName;
 
 /// Event that the driver reports to a node.
@@ -70,29 +70,29 @@ pub enum Input {
     /// This run of a job has ended, or nobody knows how it has.
     JobEnded(RunId, TaskOutcome),
     /// All processes that runs of jobs have left on this node.
-    Leftovers(Vec<Leftover>),
+    Leftovers(Vec<LeftoverProcesses>),
     /// The runtime has done what it can about the service of a removed group.
-    Cleared(GroupName, Remains),
+    Cleared(GroupName, ServiceRemains),
     /// No worker runs any more that this order forbids.
-    WorkersLimited(GroupName, WorkerOrder),
+    WorkersLimited(GroupName, WorkerLimits),
     /// State of the sites that the balancer beside this node has for a group in maintenance.
-    Closure(GroupName, Option<Closure>),
+    Closure(GroupName, Option<ClosureReport>),
     /// The balancer beside this node was read, for a group that this node watches.
     Balancer(GroupName, BalancerStatus),
     /// All remarks on the configuration of that balancer.
-    Remarks(GroupName, Vec<Remark>),
+    BalancerWarnings(GroupName, Vec<BalancerConfigWarning>),
     /// Site that the balancer has in front of a group, if it reaches that by HTTP.
-    Site(GroupName, Option<Site>),
+    Site(GroupName, Option<BalancerSite>),
     /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
-    OldSites(std::collections::BTreeSet<GroupName>),
+    LegacySites(std::collections::BTreeSet<GroupName>),
     /// The runtime has measured a gate.
-    Measured(Measurement, GateResult),
+    Measured(GateMeasurement, GateResult),
     /// Result of the visit of a real site.
-    SiteVisited(GroupName, SiteVisit),
+    SiteVisited(GroupName, SiteVisitResult),
     /// This machine has other addresses now.
     Addresses(Vec<NodeAddress>),
     /// The runtime has looked for another daemon with the key of this node.
-    TwinSought {
+    TwinSearchDone {
         /// Whether one has answered.
         is_found: bool,
     },
@@ -100,7 +100,7 @@ pub enum Input {
     Fetch(ReleaseId),
     /// A person wants all releases on this node checked, and repaired.
     Scrub,
-    /// A person made a request. Answered by [`Output::Answer`].
+    /// A person made a request. Answered by [`Output::Response`].
     Operate(RequestId, Operation),
 }
 
@@ -133,19 +133,19 @@ pub enum Output {
     /// Stop the service of a removed group for good. Answered by `Cleared`.
     Clear(GroupName),
     /// Limits for the workers of a group. Answered by `WorkersLimited`, unless another order comes first.
-    LimitWorkers(GroupName, WorkerOrder),
+    LimitWorkers(GroupName, WorkerLimits),
     /// Settings with which the processes of a group start from now on. Not answered.
-    Settings(GroupName, Offer),
+    Settings(GroupName, ProcessSettings),
     /// Measure a gate. Answered by `Measured`.
-    Measure(Measurement),
+    Measure(GateMeasurement),
     /// Visit of a real site to make. Answered by `SiteVisited`.
-    VisitSite(GroupName, SiteOrder),
-    /// Find out whether a daemon with the key of this node answers at one of these addresses. Answered by `TwinSought`.
-    SeekTwin(Vec<NodeAddress>),
+    VisitSite(GroupName, SiteVisitRequest),
+    /// Find out whether a daemon with the key of this node answers at one of these addresses. Answered by `TwinSearchDone`.
+    SearchTwin(Vec<NodeAddress>),
     /// End this daemon, and start another one.
     Restart,
     /// Answer a request of a person.
-    Answer(RequestId, Result<Answer, Failure>),
+    Response(RequestId, Result<OperationResponse, OperationError>),
     /// Answer a query of a person on another node, by [`Message::QueryAnswer`](crate::wire::Message).
     Query {
         /// Node that asks.
@@ -153,24 +153,24 @@ pub enum Output {
         /// Number that the asking node gave to the query.
         number: u64,
         /// Query in the format of the daemon's API.
-        question: Vec<u8>,
+        query: Vec<u8>,
     },
     /// Deliver the answer to a query of a person on this node.
-    QueryAnswer {
+    QueryResponse {
         /// Node that answers.
         from: NodeId,
         /// Number that this node gave to the query.
         number: u64,
         /// Answer in the format of the daemon's API.
-        answer: Vec<u8>,
+        response: Vec<u8>,
     },
     /// Write a message to the node's own log.
-    Note(Note),
+    Diagnostic(NodeDiagnostic),
 }
 
 /// Message for the node's own log, not for the replicated one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum NodeDiagnostic {
     /// This node is a member.
     Member {
         /// Name of this node.
@@ -200,7 +200,7 @@ pub enum Note {
         phase: String,
     },
     /// The mesh knows a later incarnation of this node. Its disk is old or copied, so it changes nothing.
-    Outlived {
+    Superseded {
         /// Later incarnation.
         by: Incarnation,
     },
@@ -212,7 +212,7 @@ pub enum Note {
         level: Level,
     },
     /// The voter of this node has failed. Chunks and services are not affected.
-    ControlFailed {
+    VoterFailed {
         /// Description of the failure.
         reason: String,
     },
@@ -222,23 +222,23 @@ pub enum Note {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Gives one of the commands that carry out a group's document.
-    EditGroup(Box<baton_rollout::fleet::command::Command>),
+    EditGroup(Box<baton_rollout::cluster::command::ClusterCommand>),
     /// Defines a group, or adds to its definition.
     DefineGroup {
         /// Group to define.
         group: GroupName,
         /// Ports and paths of its service.
-        layout: Layout,
+        layout: ServiceLayout,
         /// Further servers.
         servers: Vec<NodeName>,
         /// Further servers beside its balancers.
         balancers: Vec<NodeName>,
         /// New place of its builds.
-        builder: Option<Builder<NodeName>>,
+        builder: Option<BuildLocation<NodeName>>,
         /// Domains in place of the present ones.
-        domains: Option<Domains>,
+        domains: Option<GroupDomains>,
         /// Outer balancer in place of the present one.
-        behind: Option<baton_rollout::behind::Behind>,
+        external_balancer: Option<baton_rollout::external_balancer::ExternalBalancer>,
         /// Further paths in containers whose databases may be discarded; an empty set revokes all.
         disposable: Option<std::collections::BTreeSet<String>>,
         /// Person who gives the order.
@@ -261,11 +261,11 @@ pub enum Operation {
     /// Report the certificates that this node's balancer has for a group.
     ReportCertificates(GroupName, CertificateReport),
     /// Changes `vars` and variables of a group.
-    ChangeSettings(Change),
+    ChangeSettings(SealedChange),
     /// Replaces the own lines of a group.
-    SetLines(LinesOrder),
+    SetSnippets(SnippetsCommand),
     /// States whether a new server may start.
-    ReportParity(ParityReport),
+    ReportConsistency(ConsistencyReport),
     /// Set a group's policy, and make the group if there is none.
     SetGroup {
         /// Group to change.
@@ -287,7 +287,7 @@ pub enum Operation {
         /// Release to roll out.
         release: ReleaseId,
         /// Condition under which the group takes the release.
-        direction: Direction,
+        direction: RolloutDirection,
         /// Rollout that must still be the group's last one; the lowest id if the group must have had none.
         after: Option<RolloutId>,
         /// Whether the error guard leaves this rollout alone.
@@ -334,7 +334,7 @@ pub enum Operation {
         /// Group of the rollout.
         group: GroupName,
         /// Order to carry out.
-        order: Order,
+        order: RolloutOperation,
         /// Person who asked.
         person: String,
     },
@@ -425,7 +425,7 @@ pub enum Operation {
     },
     /// Start a rollout, by an order that an operator outside the mesh has signed. See
     /// [`Node::draft_deployment`](super::Node::draft_deployment).
-    Outside(OutsideOrder),
+    External(ExternallySignedCommand),
     /// Raise the level of the mesh to that of this node.
     RaiseLevel {
         /// Person who asked.
@@ -465,7 +465,7 @@ pub enum Operation {
 
 /// Answer to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum OperationResponse {
     /// The change is in the log.
     Done,
     /// The request started or steered this rollout.
@@ -478,7 +478,7 @@ pub enum Answer {
 
 /// Answer to a request that failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum OperationError {
     /// The mesh refuses the request. Exit code 2.
     #[error("{0}")]
     Refused(String),

@@ -15,7 +15,7 @@ fn address_book() -> BTreeMap<NodeId, Vec<NodeAddress>> {
 }
 
 #[test]
-fn what_a_node_keeps_has_its_form() {
+fn disk_encoding_matches_the_golden_file() {
     let group = "web".parse().unwrap();
     let begun = PermitId { granted_at: LogIndex(300), ordinal: 1 };
     let journal = |step| {
@@ -26,7 +26,7 @@ fn what_a_node_keeps_has_its_form() {
         ("key Snapshot", codec::encode(&DiskKey::Snapshot)),
         ("key Entry", codec::encode(&DiskKey::Entry(LogIndex(300)))),
         ("key Voter", codec::encode(&DiskKey::Voter)),
-        ("key Fleet", codec::encode(&DiskKey::Fleet)),
+        ("key Fleet", codec::encode(&DiskKey::ClusterState)),
         ("key Journal", codec::encode(&DiskKey::Journal(group))),
         ("key Incarnation", codec::encode(&DiskKey::Incarnation)),
         ("key AddressBook", codec::encode(&DiskKey::AddressBook)),
@@ -38,5 +38,5 @@ fn what_a_node_keeps_has_its_form() {
         ("Incarnation", codec::encode(&Incarnation(300))),
         ("address book", codec::encode(&address_book())),
     ];
-    crate::golden::holds("disk.txt", include_str!("../../golden/disk.txt"), &values);
+    crate::golden::assert_matches("disk.txt", include_str!("../../golden/disk.txt"), &values);
 }

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use crate::node::Node;
-use crate::node::event::{Note, Output};
+use crate::node::event::{NodeDiagnostic, Output};
 use crate::node::updates::PendingUpdates;
 use crate::replica;
 use crate::wire::Message;
@@ -15,34 +15,34 @@ use baton_mesh::gossip::{self, LogHead};
 use baton_mesh::membership;
 use baton_rollout::agent;
 use baton_rollout::agent::balancer::TrafficUpdate;
-use baton_rollout::agent::report::Report;
-use baton_rollout::agent::visit::VisitWord;
+use baton_rollout::agent::report::HealthReport;
+use baton_rollout::agent::visit::VisitMessage;
 use baton_rollout::coordinator::{self, Coordinator};
 
 /// Time after which a silent leader counts as unknown. A leader asks every member each second or two.
-const LEADER_SILENT_AFTER: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
-    pub(super) fn take_role(&mut self, now: Instant, role: VoterRole) {
+    pub(super) fn handle_role_change(&mut self, now: Instant, role: VoterRole) {
         self.role = role;
-        let led = self.coordinator.as_ref().map(|coordinator| coordinator.evidence().term());
-        let leads = match role {
+        let old_term = self.coordinator.as_ref().map(|coordinator| coordinator.reports().term());
+        let new_term = match role {
             VoterRole::Leader { term } => Some(term),
             VoterRole::Follower { .. } | VoterRole::Candidate => None,
         };
-        if leads != led {
-            self.coordinator = leads.map(|term| Coordinator::new(now, term));
+        if new_term != old_term {
+            self.coordinator = new_term.map(|term| Coordinator::new(now, term));
             self.pending_updates = PendingUpdates::all();
-            self.replica.handle(now, replica::Input::Lead(leads.is_some()));
+            self.replica.handle(now, replica::Input::Lead(new_term.is_some()));
         }
-        let begins = leads.is_some() && leads != led;
+        let became_leader = new_term.is_some() && new_term != old_term;
         match role {
             VoterRole::Leader { .. } => self.set_leader(now, Some(self.config.node)),
             VoterRole::Follower { leader } => self.set_leader(now, leader),
             VoterRole::Candidate => self.set_leader(now, None),
         }
-        if begins {
-            self.spread_takeover();
+        if became_leader {
+            self.broadcast_takeover();
         }
     }
 
@@ -55,53 +55,53 @@ impl Node {
         self.leader_term = match self.role {
             VoterRole::Leader { term } => term,
             // A voter learns the term when the new leader asks. A mere follower keeps the highest known term.
-            _ if self.has_seat() => Term(0),
+            _ if self.is_voting() => Term(0),
             _ => self.leader_term,
         };
         self.membership.handle(now, membership::Input::Leader(leader));
-        self.outputs.push_back(Output::Note(Note::Leader(leader)));
-        self.tell_head(now);
+        self.outputs.push_back(Output::Diagnostic(NodeDiagnostic::Leader(leader)));
+        self.gossip_head(now);
     }
 
-    pub(super) fn tell_head(&mut self, now: Instant) {
+    pub(super) fn gossip_head(&mut self, now: Instant) {
         let term = match self.role {
             VoterRole::Leader { term } => term,
             _ => self.leader_term,
         };
-        let head = LogHead { index: self.fleet().applied(), term, leader: self.leader };
+        let head = LogHead { index: self.cluster().applied(), term, leader: self.leader };
         self.gossip.handle(now, gossip::Input::Head(head));
     }
 
     /// Handles a leader's request for a report, which shows that the leader is alive.
-    pub(super) fn take_question(&mut self, now: Instant, from: NodeId, round: Round) {
-        if self.follows(from) && round.term >= self.leader_term {
+    pub(super) fn handle_report_request(&mut self, now: Instant, from: NodeId, round: Round) {
+        if self.accepts_log_from(from) && round.term >= self.leader_term {
             self.set_leader(now, Some(from));
         }
         if self.leader == Some(from) {
-            self.leader_heard = now;
+            self.leader_heard_at = now;
             self.leader_term = self.leader_term.max(round.term);
-            self.tell_upgrade(from);
-            self.agent.handle(now, agent::Input::Asked(round));
+            self.send_upgrade_time(from);
+            self.agent.handle(now, agent::Input::ReportRequested(round));
         }
     }
 
     /// Learns the leader from a neighbor. Some neighbors name an old leader long after it has changed, so only a
     /// newer term counts, unless this node knows no leader.
-    pub(super) fn hear_of_leader(&mut self, now: Instant, from: NodeId, head: LogHead) {
-        let news = head.term > self.leader_term || self.leader.is_none();
-        if !self.follows(from) || head.leader.is_none() || !news {
+    pub(super) fn learn_leader(&mut self, now: Instant, from: NodeId, head: LogHead) {
+        let is_newer = head.term > self.leader_term || self.leader.is_none();
+        if !self.accepts_log_from(from) || head.leader.is_none() || !is_newer {
             return;
         }
         self.set_leader(now, head.leader);
-        self.leader_heard = now;
+        self.leader_heard_at = now;
         self.leader_term = self.leader_term.max(head.term);
     }
 
     /// Forgets a leader that has been silent for long, together with its term. A false term would otherwise keep
     /// this node from ever following another leader.
-    pub(super) fn forget_silent_leader(&mut self, now: Instant) {
-        let silent = now.since(self.leader_heard) >= LEADER_SILENT_AFTER;
-        if !self.has_seat() && self.leader.is_some() && silent {
+    pub(super) fn expire_leader(&mut self, now: Instant) {
+        let is_expired = now.since(self.leader_heard_at) >= LEADER_TIMEOUT;
+        if !self.is_voting() && self.leader.is_some() && is_expired {
             self.set_leader(now, None);
             self.leader_term = Term(0);
         }
@@ -113,36 +113,36 @@ impl Node {
             if let Some(voter) = &self.voter {
                 let progress = voter.progress();
                 let input = coordinator::Input::Voters(progress);
-                coordinator.handle(now, self.replica.fleet(), input);
+                coordinator.handle(now, self.replica.cluster(), input);
             }
-            coordinator.handle(now, self.replica.fleet(), coordinator::Input::Timeout);
+            coordinator.handle(now, self.replica.cluster(), coordinator::Input::Timeout);
         }
     }
 
-    pub(super) fn take_wall_clock(&mut self, now: Instant, time: UnixTime) {
+    pub(super) fn handle_wall_clock(&mut self, now: Instant, time: UnixTime) {
         self.wall_clock = time;
         if let Some(coordinator) = &mut self.coordinator {
-            coordinator.handle(now, self.replica.fleet(), coordinator::Input::WallClock(time));
+            coordinator.handle(now, self.replica.cluster(), coordinator::Input::WallClock(time));
         }
     }
 
-    pub(super) fn ask_everybody(&mut self, now: Instant, round: Round) {
+    pub(super) fn request_reports(&mut self, now: Instant, round: Round) {
         let connected: Vec<_> = self.sessions.members().collect();
         for node in connected {
             self.send(node, &Message::Ask(round));
         }
-        self.agent.handle(now, agent::Input::Asked(round));
+        self.agent.handle(now, agent::Input::ReportRequested(round));
     }
 
-    pub(super) fn take_report(&mut self, now: Instant, from: NodeId, report: Report) {
+    pub(super) fn handle_report(&mut self, now: Instant, from: NodeId, report: HealthReport) {
         if let Some(coordinator) = &mut self.coordinator {
             let input = coordinator::Input::Report(from, report);
-            coordinator.handle(now, self.replica.fleet(), input);
+            coordinator.handle(now, self.replica.cluster(), input);
         }
     }
 
     /// Tells a node whose service fails its probe, as the leader, whether the failure is shared.
-    pub(super) fn tell_failing(
+    pub(super) fn send_shared_failure(
         &mut self,
         now: Instant,
         node: NodeId,
@@ -157,22 +157,22 @@ impl Node {
     }
 
     /// Gives a node, as the leader, a word about the visits of a group.
-    pub(super) fn tell_visitor(
+    pub(super) fn send_visit_update(
         &mut self,
         now: Instant,
         node: NodeId,
         group: GroupName,
-        word: VisitWord,
+        update: VisitMessage,
     ) {
         if node == self.config.node {
-            self.agent.handle(now, agent::Input::VisitWord(group, word));
+            self.agent.handle(now, agent::Input::VisitMessage(group, update));
         } else if self.sessions.is_member(node) {
-            self.send(node, &Message::Visit(group, word));
+            self.send(node, &Message::Visit(group, update));
         }
     }
 
     /// Tells a node with a permit or with two instances, as the leader, whether the balancers send requests to it.
-    pub(super) fn tell_holder(
+    pub(super) fn send_traffic_update(
         &mut self,
         now: Instant,
         holder: NodeId,

@@ -15,36 +15,36 @@ use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::{Instant, UnixTime};
 use baton_mesh::consensus::{CommittedEntry, Voter};
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::level::Rise;
-use baton_rollout::fleet::signed_command::{LogCommand, SignedCommand};
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::level::LevelRaise;
+use baton_rollout::cluster::signed_command::{LogCommand, SignedCommand};
 
 /// Seconds from the upgrade of the last member until the level rises by itself: a week, in which people can go back.
-pub const RISES_AFTER: u64 = 7 * 24 * 60 * 60;
+pub const LEVEL_RISE_DELAY: u64 = 7 * 24 * 60 * 60;
 
 /// Time for which a member that was refused counts as too old. Its daemon dials more often.
-const REFUSED_FOR: Duration = Duration::from_secs(120);
+const REJECTION_TTL: Duration = Duration::from_secs(120);
 
 /// Levels of the nodes that are connected, and of the members that were refused.
 #[derive(Debug, Default)]
-pub(super) struct Levels {
-    peers: BTreeMap<NodeId, Peer>,
+pub(super) struct PeerLevels {
+    peers: BTreeMap<NodeId, PeerLevel>,
     /// Members whose daemons are below the mesh's level, and when each was last refused.
-    refused: BTreeMap<NodeId, Instant>,
+    rejected: BTreeMap<NodeId, Instant>,
 }
 
 #[derive(Debug)]
-struct Peer {
+struct PeerLevel {
     level: Level,
     /// Time of its upgrade, once it has told this node as its leader.
     upgraded_at: Option<UnixTime>,
     /// Whether this node has told it the time of its own upgrade.
-    is_told: bool,
+    is_notified: bool,
 }
 
-impl Levels {
+impl PeerLevels {
     pub(super) fn open(&mut self, node: NodeId, level: Level) {
-        self.peers.insert(node, Peer { level, upgraded_at: None, is_told: false });
+        self.peers.insert(node, PeerLevel { level, upgraded_at: None, is_notified: false });
     }
 
     pub(super) fn close(&mut self, node: NodeId) {
@@ -56,14 +56,14 @@ impl Levels {
         self.peers.get(&node).is_some_and(|peer| peer.level < level)
     }
 
-    pub(super) fn upgraded(&mut self, node: NodeId, at: UnixTime) {
+    pub(super) fn record_upgrade(&mut self, node: NodeId, at: UnixTime) {
         self.peers.entry(node).and_modify(|peer| peer.upgraded_at = Some(at));
     }
 }
 
 /// State of the next rise of the level, as the leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outlook {
+pub struct LevelOutlook {
     /// Members whose daemons do not understand the level of the leader.
     pub behind: Vec<NodeId>,
     /// Members that do not answer, or answer twice, so that their level is unknown.
@@ -74,116 +74,121 @@ pub struct Outlook {
 
 impl Node {
     /// Returns the state of the next rise, if this node leads and understands a higher level than the mesh has.
-    pub fn level_outlook(&self, now: Instant) -> Option<Outlook> {
-        self.outlook(now, self.config.level).filter(|_| self.fleet().level() < self.config.level)
+    pub fn level_outlook(&self, now: Instant) -> Option<LevelOutlook> {
+        self.outlook(now, self.config.level).filter(|_| self.cluster().level() < self.config.level)
     }
 
-    fn outlook(&self, now: Instant, level: Level) -> Option<Outlook> {
-        let (fleet, evidence) = (self.fleet(), self.coordinator.as_ref()?.evidence());
-        let mut outlook = Outlook::default();
+    fn outlook(&self, now: Instant, level: Level) -> Option<LevelOutlook> {
+        let (cluster, reports) = (self.cluster(), self.coordinator.as_ref()?.reports());
+        let mut outlook = LevelOutlook::default();
         let mut last = Some(self.config.upgraded_at);
-        for node in fleet.members().keys().copied().filter(|node| *node != self.config.node) {
-            let answers =
-                evidence.fresh(now, fleet, node).is_some() && !evidence.is_double(now, node);
+        for node in cluster.members().keys().copied().filter(|node| *node != self.config.node) {
+            let is_responding = reports.fresh_report(now, cluster, node).is_some()
+                && !reports.is_duplicated(now, node);
             match self.levels.peers.get(&node).filter(|_| self.sessions.is_member(node)) {
                 Some(peer) if peer.level < level => outlook.behind.push(node),
-                Some(peer) if answers => last = last.zip(peer.upgraded_at).map(|(a, b)| a.max(b)),
+                Some(peer) if is_responding => {
+                    last = last.zip(peer.upgraded_at).map(|(a, b)| a.max(b))
+                }
                 _ => outlook.unknown.push(node),
             }
         }
         if outlook.behind.is_empty() && outlook.unknown.is_empty() {
-            outlook.rises_at = last.map(|last| UnixTime(last.0.saturating_add(RISES_AFTER)));
+            outlook.rises_at = last.map(|last| UnixTime(last.0.saturating_add(LEVEL_RISE_DELAY)));
         }
         Some(outlook)
     }
 
     /// Returns the members that this node has lately refused, because their daemons are below the mesh's level.
-    pub fn too_old(&self) -> impl Iterator<Item = NodeId> {
+    pub fn outdated_members(&self) -> impl Iterator<Item = NodeId> {
         let is_kept_out = |node: &NodeId| {
-            self.fleet().members().contains_key(node) && !self.sessions.is_member(*node)
+            self.cluster().members().contains_key(node) && !self.sessions.is_member(*node)
         };
-        self.levels.refused.keys().copied().filter(is_kept_out)
+        self.levels.rejected.keys().copied().filter(is_kept_out)
     }
 
     /// Checks, as the leader, that every member can read a command.
-    pub(super) fn check_readers(
+    pub(super) fn check_readable_by_all(
         &self,
         now: Instant,
         signed: &SignedCommand,
-        command: &Command,
+        command: &ClusterCommand,
     ) -> Result<(), String> {
-        let (fleet, level) = (self.fleet(), Level::for_frame(&signed.bytes));
-        fleet.check_level(level, command).map_err(|refusal| refusal.to_string())?;
-        if command.new_level().is_some_and(|new| new > level.max(fleet.level())) {
+        let (cluster, level) = (self.cluster(), Level::for_frame(&signed.bytes));
+        cluster.check_level(level, command).map_err(|rejection| rejection.to_string())?;
+        if command.new_level().is_some_and(|new| new > level.max(cluster.level())) {
             return Err("the leader does not understand that level".to_owned());
         }
-        if level <= fleet.level() {
+        if level <= cluster.level() {
             return Ok(());
         }
-        let Outlook { behind, unknown, .. } = self.outlook(now, level).unwrap_or_default();
+        let LevelOutlook { behind, unknown, .. } = self.outlook(now, level).unwrap_or_default();
         if let Some(node) = behind.first().filter(|_| !mutant::active(Mutant::RiseWhileBehind)) {
-            return Err(format!("{} needs the upgrade first", fleet.called(*node)));
+            return Err(format!("{} needs the upgrade first", cluster.node_name(*node)));
         }
         if let Some(node) = unknown.first() {
             return Err(format!(
                 "{} does not answer, so its level is unknown",
-                fleet.called(*node)
+                cluster.node_name(*node)
             ));
         }
-        self.rehearse(signed)
+        self.dry_run(signed)
     }
 
     /// Checks that a rise will take effect. Older daemons cannot read past its entry, so one that the log refused would lock
     /// them out of a mesh that has not risen. The result is certain only if no other entry waits, such as one that admits a server.
-    fn rehearse(&self, signed: &SignedCommand) -> Result<(), String> {
-        let mut fleet = self.fleet().clone();
-        if self.voter.as_ref().map(Voter::last_index) != Some(fleet.applied()) {
+    fn dry_run(&self, signed: &SignedCommand) -> Result<(), String> {
+        let mut cluster = self.cluster().clone();
+        if self.voter.as_ref().map(Voter::last_index) != Some(cluster.applied()) {
             return Err("the log is busy".to_owned());
         }
         let entry = LogCommand { signed: signed.clone(), at: self.wall_clock, refusal: None };
         let entry = CommittedEntry::Command(codec::encode(&entry));
-        let applied = fleet.apply(fleet.applied().next(), &entry);
-        applied.outcome.map(drop).map_err(|refusal| refusal.to_string())
+        let applied = cluster.apply(cluster.applied().next(), &entry);
+        applied.outcome.map(drop).map_err(|rejection| rejection.to_string())
     }
 
     /// Raises the level, as the leader, once the last member was upgraded long enough ago.
     pub(super) fn raise_level_when_due(&mut self, now: Instant) {
-        self.levels.refused.retain(|_, at| now.since(*at) < REFUSED_FOR);
+        self.levels.rejected.retain(|_, at| now.since(*at) < REJECTION_TTL);
         let due = self.level_outlook(now).and_then(|outlook| outlook.rises_at);
         if due.is_some_and(|at| at <= self.wall_clock) {
-            self.propose(now, Command::RaiseLevel(Rise { level: self.config.level, person: None }));
+            self.propose(
+                now,
+                ClusterCommand::RaiseLevel(LevelRaise { level: self.config.level, person: None }),
+            );
         }
     }
 
     /// Tells the leader when this node was upgraded, if that matters and the leader can read it.
-    pub(super) fn tell_upgrade(&mut self, leader: NodeId) {
-        let level = self.fleet().level();
+    pub(super) fn send_upgrade_time(&mut self, leader: NodeId) {
+        let level = self.cluster().level();
         let peer = self.levels.peers.get_mut(&leader);
-        if let Some(peer) = peer.filter(|peer| peer.level > level && !peer.is_told) {
-            peer.is_told = true;
+        if let Some(peer) = peer.filter(|peer| peer.level > level && !peer.is_notified) {
+            peer.is_notified = true;
             self.send(leader, &Message::Upgraded(self.config.upgraded_at));
         }
     }
 
     /// Closes the connections to members that are below the mesh's level. Nothing more is taken from them or sent to them.
-    pub(super) fn refuse_old_members(&mut self, now: Instant) {
-        let level = self.fleet().level();
+    pub(super) fn reject_outdated_members(&mut self, now: Instant) {
+        let level = self.cluster().level();
         let is_old = |node: &NodeId| self.levels.is_below(*node, level);
         for node in self.sessions.members().filter(is_old).collect::<Vec<_>>() {
-            self.refuse_old(now, node);
+            self.reject_outdated(now, node);
         }
     }
 
-    pub(super) fn refuse_old(&mut self, now: Instant, node: NodeId) {
-        if self.fleet().members().contains_key(&node) {
-            self.levels.refused.insert(node, now);
+    pub(super) fn reject_outdated(&mut self, now: Instant, node: NodeId) {
+        if self.cluster().members().contains_key(&node) {
+            self.levels.rejected.insert(node, now);
         }
         self.sessions.close(node);
-        self.hang_up(node, self.needs_upgrade());
+        self.hang_up(node, self.upgrade_required_message());
     }
 
-    pub(super) fn needs_upgrade(&self) -> String {
-        let level = self.fleet().level();
+    pub(super) fn upgrade_required_message(&self) -> String {
+        let level = self.cluster().level();
         format!(
             "its baton is too old for the mesh's level {level}: install the package that the other servers have"
         )

@@ -30,7 +30,7 @@ impl Node {
         self.outputs.push_back(Output::Send { to, frame });
     }
 
-    pub(super) fn take_frame(&mut self, now: Instant, from: NodeId, frame: &[u8]) {
+    pub(super) fn handle_frame(&mut self, now: Instant, from: NodeId, frame: &[u8]) {
         if frame.len() > CONTROL_FRAME_BYTES_MAX {
             return self.hang_up(from, "a frame over the limit".to_owned());
         }
@@ -38,35 +38,35 @@ impl Node {
             Ok(message) => message,
             Err(error) => return self.hang_up(from, format!("an unreadable frame: {error}")),
         };
-        match (self.sessions.standing(from), message) {
+        match (self.sessions.trust(from), message) {
             (None, _) => {}
             (Some(SessionTrust::Unproven), Message::Proof(certificate)) => {
-                self.take_proof(now, from, &certificate);
+                self.handle_proof(now, from, &certificate);
             }
             (Some(SessionTrust::Candidate(_)), Message::Apply(candidate)) => {
-                self.take_application(now, from, candidate);
+                self.handle_application(now, from, candidate);
             }
             (Some(SessionTrust::Member), message) => {
                 self.membership.handle(now, membership::Input::FrameReceived { node: from });
-                self.take_message(now, from, message);
+                self.handle_message(now, from, message);
             }
             // Other messages are ignored until the peer has shown its proof and is in this node's roster.
             (Some(SessionTrust::Unproven | SessionTrust::Candidate(_)), _) => {}
         }
     }
 
-    fn take_message(&mut self, now: Instant, from: NodeId, message: Message) {
+    fn handle_message(&mut self, now: Instant, from: NodeId, message: Message) {
         match message {
             Message::Proof(_) => {}
-            Message::Apply(candidate) => self.take_application(now, from, candidate),
-            Message::Verdict(verdict) => self.take_verdict(now, verdict),
+            Message::Apply(candidate) => self.handle_application(now, from, candidate),
+            Message::Verdict(verdict) => self.handle_admission_result(now, verdict),
             Message::Gossip(message) => {
                 self.gossip.handle(now, gossip::Input::Message { from, message });
             }
             Message::Swarm(message) => {
                 // All other messages are welcome: a witness gets no releases, but somebody may make one there.
                 let is_request = matches!(message, SwarmMessage::Request { .. });
-                if is_request && !self.may_have(from, message.object()) {
+                if is_request && !self.may_have_object(from, message.object()) {
                     return;
                 }
                 self.swarm.handle(now, swarm::Input::Message { from, message });
@@ -74,30 +74,30 @@ impl Node {
             Message::Voter(message) => {
                 // Former voters may be the only fellows that a replaced voter still knows, so they dismiss it, too.
                 let is_dismissed = self.dismiss_former_voter(from, message.from);
-                if let Some(answer) =
+                if let Some(response) =
                     self.farewell.as_mut().and_then(|it| it.respond(from, &message))
                 {
-                    self.send(from, &Message::Voter(answer));
+                    self.send(from, &Message::Voter(response));
                 } else if !is_dismissed {
-                    self.tell_voter(now, consensus::Input::Message { from, message });
+                    self.send_to_voter(now, consensus::Input::Message { from, message });
                 }
             }
-            Message::Portion(signed) => self.take_portion(now, from, &signed),
-            Message::Dismissed(voter) => self.take_dismissal(now, from, voter),
-            Message::Log(message) => self.take_log_message(now, from, message),
+            Message::Portion(signed) => self.handle_portion_offer(now, from, &signed),
+            Message::Dismissed(voter) => self.handle_dismissal(now, from, voter),
+            Message::Log(message) => self.handle_log_message(now, from, message),
             Message::PullBatches(after) => {
-                self.send(from, &Message::Batches(self.relay.after(after)))
+                self.send(from, &Message::Batches(self.relay.batches_after(after)))
             }
-            Message::Batches(batches) => self.take_batches(now, from, batches),
-            Message::Propose(signed) => self.take_proposal(now, from, signed),
+            Message::Batches(batches) => self.handle_batches(now, from, batches),
+            Message::Propose(signed) => self.handle_proposal(now, from, signed),
             Message::NotProposed(request, reason) => {
                 if self.leader == Some(from) {
-                    self.not_taken(now, request, reason);
+                    self.handle_not_proposed(now, request, reason);
                 }
             }
-            Message::Ask(round) => self.take_question(now, from, round),
-            Message::Upgraded(at) => self.levels.upgraded(from, at),
-            Message::Report(report) => self.take_report(now, from, report),
+            Message::Ask(round) => self.handle_report_request(now, from, round),
+            Message::Upgraded(at) => self.levels.record_upgrade(from, at),
+            Message::Report(report) => self.handle_report(now, from, report),
             Message::Balancers(permit, group, update) => {
                 if self.leader == Some(from) {
                     self.agent.handle(now, agent::Input::TrafficUpdate(permit, group, update));
@@ -108,45 +108,45 @@ impl Node {
                     self.agent.handle(now, agent::Input::SharedFailure(group, is_shared));
                 }
             }
-            Message::Visit(group, word) => {
+            Message::Visit(group, visit_update) => {
                 if self.leader == Some(from) {
-                    self.agent.handle(now, agent::Input::VisitWord(group, word));
+                    self.agent.handle(now, agent::Input::VisitMessage(group, visit_update));
                 }
             }
-            Message::Query(number, question) => {
-                self.outputs.push_back(Output::Query { from, number, question });
+            Message::Query(number, query) => {
+                self.outputs.push_back(Output::Query { from, number, query });
             }
             Message::Addresses(node, addresses) if node != self.config.node => {
-                self.take_addresses(now, from, (node, addresses));
+                self.handle_addresses(now, from, (node, addresses));
             }
             Message::Addresses(..) => {}
-            Message::Removal(signed) => self.take_removal(from, signed),
-            Message::Takeover(signed) => self.take_takeover(now, from, signed),
-            Message::QueryAnswer(number, answer) => {
-                self.outputs.push_back(Output::QueryAnswer { from, number, answer });
+            Message::Removal(signed) => self.handle_removal(from, signed),
+            Message::Takeover(signed) => self.handle_takeover(now, from, signed),
+            Message::QueryAnswer(number, response) => {
+                self.outputs.push_back(Output::QueryResponse { from, number, response });
             }
         }
     }
 
     /// Returns whether a member may have the release of an object.
-    pub(super) fn may_have(&self, node: NodeId, object: Option<ObjectId>) -> bool {
-        object.is_none_or(|it| {
-            let service = self.agent.library().service_name(it.release);
-            self.may_have_service(node, service.or_else(|| self.portions.service_of(it)))
+    pub(super) fn may_have_object(&self, node: NodeId, object: Option<ObjectId>) -> bool {
+        object.is_none_or(|object_id| {
+            let service = self.agent.release_manager().service_name(object_id.release);
+            self.may_have_service(node, service.or_else(|| self.portions.service_of(object_id)))
         })
     }
 
     /// Returns whether a member may have the releases of a service. A server gets only those of the groups in which it may take
     /// part, and a witness gets none.
     pub fn may_have_service(&self, node: NodeId, service: Option<&ServiceName>) -> bool {
-        let fleet = self.fleet();
-        let Some(member) = fleet.members().get(&node) else { return true };
+        let cluster = self.cluster();
+        let Some(member) = cluster.members().get(&node) else { return true };
         if member.role == MemberRole::Witness {
             return false;
         }
         let Scope::Only(allowed) = &member.rights.groups else { return true };
         allowed.iter().any(|group| {
-            let known = fleet.groups().get(group).and_then(|group| group.service.as_ref());
+            let known = cluster.groups().get(group).and_then(|group| group.service.as_ref());
             // Until its first rollout, a group is assumed to run the service of the same name.
             service.is_some_and(|service| match known {
                 Some(known) => known == service,
@@ -155,16 +155,16 @@ impl Node {
         })
     }
 
-    fn take_log_message(&mut self, now: Instant, from: NodeId, message: replica::LogMessage) {
-        let is_asked = self.entries_from == Some(from) && message.has_only_signed_entries();
-        if message.changes_state() && !self.follows(from) && !is_asked {
+    fn handle_log_message(&mut self, now: Instant, from: NodeId, message: replica::LogMessage) {
+        let is_requested = self.entries_from == Some(from) && message.has_only_signed_entries();
+        if message.changes_state() && !self.accepts_log_from(from) && !is_requested {
             return;
         }
         if let replica::LogMessage::PullPiece { hash, .. } = &message {
             // The consensus has its own snapshot. Voters ask for it by the hash that the leader announced.
-            let own = self.voter.as_ref().and_then(consensus::Voter::snapshot);
-            let own = own.filter(|(meta, _)| meta.hash == *hash);
-            if let Some((meta, bytes)) = own {
+            let snapshot = self.voter.as_ref().and_then(consensus::Voter::snapshot);
+            let snapshot = snapshot.filter(|(meta, _)| meta.hash == *hash);
+            if let Some((meta, bytes)) = snapshot {
                 let (index, bytes) = (meta.index, Arc::clone(bytes));
                 self.replica.offer(index, *hash, bytes);
             }

@@ -18,23 +18,24 @@
 //! * `operations`: requests of people; [`requests`]: their repetition; `proposals`: commands on their way into the log;
 //!   `updates`: changes of the replicated state that the machines of this node must still be told
 //! * `levels`: what the other nodes understand, and the rise of the mesh's level
-//! * `outside_orders`: orders that were signed outside the mesh; `portions`: chunks that travel before their release
+//! * `external_commands`: orders that were signed outside the mesh; `portions`: chunks that travel before their release
 //! * `removals`: servers that are cut off at once; `takeover`: return after the majority of the voters was lost
-//! * `leadership`: the leader of the log; `own_voter`: the voter of this node; `voters`: which nodes are believed about
+//! * `leadership`: the leader of the log; `local_voter`: the voter of this node; `voters`: which nodes are believed about
 //!   the log; `relay`: its way through a large mesh
 
+mod addresses;
 mod admission;
 mod connections;
 mod definitions;
 pub mod event;
+mod external_commands;
 #[cfg(test)]
 mod golden;
 mod leadership;
 mod levels;
+mod local_voter;
 mod messages;
 mod operations;
-mod outside_orders;
-mod own_voter;
 mod portions;
 mod proposals;
 mod registration;
@@ -50,7 +51,6 @@ mod takeover;
 mod tests;
 mod updates;
 mod voters;
-mod whereabouts;
 mod wiring;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -71,26 +71,26 @@ use baton_mesh::trust::credential::Signer;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_rollout::agent::releases::StoreEvent;
 use baton_rollout::agent::{self, Agent};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::event::CommandRejection;
 use baton_rollout::coordinator::Coordinator;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::event::Refusal;
 
-pub use event::{Answer, Failure, Input, Note, Operation, Output};
-pub use levels::{Outlook, RISES_AFTER};
+pub use event::{Input, NodeDiagnostic, Operation, OperationError, OperationResponse, Output};
+pub use levels::{LEVEL_RISE_DELAY, LevelOutlook};
 pub use relay::SignedBatch;
 pub use start::NodeConfig;
 pub use stored::StartError;
 
-use admission::Application;
-use levels::Levels;
+use addresses::AddressState;
+use admission::JoinAttempt;
+use levels::PeerLevels;
 use registration::Registration;
 use relay::Relay;
 use removals::Removals;
-use requests::Requests;
+use requests::PendingRequests;
 use sessions::Sessions;
 use updates::PendingUpdates;
 use voters::VoterSearch;
-use whereabouts::Whereabouts;
 
 /// Maximum number of rounds in which outputs are passed between machines for one input. The rest waits for the next
 /// input. Normal operation stays far below this limit, which keeps an endless loop from blocking the node.
@@ -98,7 +98,7 @@ const ROUNDS_MAX: usize = 10_000;
 
 /// Machine that must be told when a batch is synced.
 #[derive(Clone, Copy, Debug)]
-enum Owner {
+enum BatchOwner {
     Agent(WriteToken),
     Voter(VoterId, WriteToken),
     /// The daemon starts again.
@@ -110,7 +110,7 @@ enum Owner {
 pub struct Node {
     config: NodeConfig,
     sessions: Sessions,
-    levels: Levels,
+    levels: PeerLevels,
     membership: Membership,
     gossip: Gossip,
     swarm: Swarm,
@@ -124,25 +124,25 @@ pub struct Node {
     /// Last voter of this node that the log has removed.
     farewell: Option<consensus::RemovedVoter>,
     coordinator: Option<Coordinator>,
-    requests: Requests,
+    requests: PendingRequests,
     leader: Option<NodeId>,
     /// Latest known term of the leader; 0 if unknown.
     leader_term: Term,
-    leader_heard: Instant,
+    leader_heard_at: Instant,
     voter_search: VoterSearch,
     role: VoterRole,
     wall_clock: UnixTime,
     registration: Registration,
-    whereabouts: Whereabouts,
+    address_state: AddressState,
     settings: settings::LocalSettings,
     pending_updates: PendingUpdates,
-    application: Application,
+    application: JoinAttempt,
     removals: Removals,
     /// Member from which this node takes log entries before a takeover, although it may not vote.
     entries_from: Option<NodeId>,
     /// Last takeover of the mesh by one server.
     takeover: Option<SignedTakeover>,
-    tokens: BTreeMap<WriteToken, Owner>,
+    tokens: BTreeMap<WriteToken, BatchOwner>,
     last_token: WriteToken,
     kept_entries: BTreeSet<LogIndex>,
     incarnation: Incarnation,
@@ -150,15 +150,15 @@ pub struct Node {
     first_writes: Vec<Write>,
     /// Whether the incarnation is durable. Until then no message may name it: after a crash, the next start would
     /// use the same incarnation again.
-    incarnation_kept: bool,
+    is_incarnation_durable: bool,
     rng: Rng,
     outputs: VecDeque<Output>,
 }
 
 impl Node {
     /// Returns the replicated state, as far as this node has it.
-    pub fn fleet(&self) -> &Fleet {
-        self.replica.fleet()
+    pub fn cluster(&self) -> &ClusterState {
+        self.replica.cluster()
     }
 
     /// Returns the replicated state with the part of the log that this node keeps for its followers.
@@ -180,9 +180,9 @@ impl Node {
     ///
     /// # Errors
     /// The node has no key for that.
-    pub fn check_orders(&self, group: &GroupName) -> Result<(), Refusal> {
+    pub fn check_operator_rights(&self, group: &GroupName) -> Result<(), CommandRejection> {
         let operator = self.config.operator.as_ref().map(Signer::credential);
-        self.fleet().check_operator(self.wall_clock, operator, Some(group))
+        self.cluster().check_operator(self.wall_clock, operator, Some(group))
     }
 
     /// Returns the leader of the log, if this node knows one.
@@ -191,7 +191,7 @@ impl Node {
     }
 
     /// Returns whether this node leads the log.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.coordinator.is_some()
     }
 
@@ -225,7 +225,7 @@ impl Node {
         self.voter.as_ref()
     }
 
-    fn persist(&mut self, owner: Owner, mut writes: Vec<Write>) {
+    fn persist(&mut self, owner: BatchOwner, mut writes: Vec<Write>) {
         writes.append(&mut self.first_writes);
         self.last_token = WriteToken(self.last_token.0 + 1);
         let token = self.last_token;
@@ -233,32 +233,34 @@ impl Node {
         self.outputs.push_back(Output::Persist(WriteBatch { token, writes }));
     }
 
-    fn persisted(&mut self, now: Instant, token: WriteToken) {
-        if !self.incarnation_kept {
-            self.incarnation_kept = true; // the first batch holds it, and batches are confirmed in order
-            self.registration.again_at = now;
+    fn handle_persisted(&mut self, now: Instant, token: WriteToken) {
+        if !self.is_incarnation_durable {
+            self.is_incarnation_durable = true; // the first batch holds it, and batches are confirmed in order
+            self.registration.next_at = now;
         }
         match self.tokens.remove(&token) {
-            Some(Owner::Agent(token)) => self.agent.handle(now, agent::Input::Persisted(token)),
-            Some(Owner::Voter(id, token)) => {
+            Some(BatchOwner::Agent(token)) => {
+                self.agent.handle(now, agent::Input::Persisted(token))
+            }
+            Some(BatchOwner::Voter(id, token)) => {
                 if let Some(voter) = self.voter.as_mut().filter(|voter| voter.id() == id) {
                     voter.handle(now, consensus::Input::Persisted(token));
                 }
             }
-            Some(Owner::Restart) => self.outputs.push_back(Output::Restart),
-            Some(Owner::Nobody) | None => {}
+            Some(BatchOwner::Restart) => self.outputs.push_back(Output::Restart),
+            Some(BatchOwner::Nobody) | None => {}
         }
     }
 
-    fn take(&mut self, now: Instant, input: Input) {
+    fn handle_input(&mut self, now: Instant, input: Input) {
         match input {
             Input::Timeout => {}
-            Input::WallClock(time) => self.take_wall_clock(now, time),
-            Input::Connection(event) => self.take_connection(now, event),
-            Input::Control { from, frame } => self.take_frame(now, from, &frame),
+            Input::WallClock(time) => self.handle_wall_clock(now, time),
+            Input::Connection(event) => self.handle_connection_event(now, event),
+            Input::Control { from, frame } => self.handle_frame(now, from, &frame),
             Input::Transfer(event) => self.swarm.handle(now, swarm::Input::Transfer(event)),
-            Input::Persisted(token) => self.persisted(now, token),
-            Input::Store(StoreEvent::Portion(event)) => self.take_portion_event(now, event),
+            Input::Persisted(token) => self.handle_persisted(now, token),
+            Input::Store(StoreEvent::Portion(event)) => self.handle_portion_event(now, event),
             Input::Store(event) => self.agent.handle(now, agent::Input::Store(event)),
             Input::Service(instance, event) => {
                 self.agent.handle(now, agent::Input::Service(instance, event));
@@ -278,8 +280,8 @@ impl Node {
             Input::Balancer(group, status) => {
                 self.agent.handle(now, agent::Input::BalancerStatus(group, status));
             }
-            Input::Remarks(group, remarks) => {
-                self.agent.handle(now, agent::Input::Remarks(group, remarks));
+            Input::BalancerWarnings(group, remarks) => {
+                self.agent.handle(now, agent::Input::ConfigWarnings(group, remarks));
             }
             Input::WorkersLimited(group, order) => {
                 self.agent.handle(now, agent::Input::WorkersLimited(group, order))
@@ -287,7 +289,7 @@ impl Node {
             Input::Closure(group, closure) => {
                 self.agent.handle(now, agent::Input::Closure(group, closure))
             }
-            Input::OldSites(groups) => self.agent.handle(now, agent::Input::OldSites(groups)),
+            Input::LegacySites(groups) => self.agent.handle(now, agent::Input::OldSites(groups)),
             Input::Site(group, site) => self.agent.handle(now, agent::Input::Site(group, site)),
             Input::SiteVisited(group, visit) => {
                 self.agent.handle(now, agent::Input::SiteVisited(group, visit))
@@ -296,14 +298,14 @@ impl Node {
                 self.agent.handle(now, agent::Input::Measured(measurement, result));
             }
             Input::Fetch(release) => {
-                if let Some(known) = self.replica.fleet().releases().get(&release) {
+                if let Some(known) = self.replica.cluster().releases().get(&release) {
                     self.agent.handle(now, agent::Input::Requested(known.signed.clone()));
                 }
             }
-            Input::Addresses(addresses) => self.move_to(now, addresses),
-            Input::TwinSought { is_found } => self.take_twin(is_found),
+            Input::Addresses(addresses) => self.set_addresses(now, addresses),
+            Input::TwinSearchDone { is_found } => self.handle_twin_search_result(is_found),
             Input::Scrub => self.agent.handle(now, agent::Input::Scrub),
-            Input::Operate(request, operation) => self.operate(now, request, operation),
+            Input::Operate(request, operation) => self.handle_operation(now, request, operation),
         }
     }
 
@@ -328,7 +330,7 @@ impl Node {
         if let Some(voter) = self.voter.as_mut().filter(|voter| due(voter.poll_timeout())) {
             voter.handle(now, consensus::Input::Timeout);
         }
-        self.tend_portions(now);
+        self.wake_portions(now);
         self.wake_relay(now);
         self.wake_coordinator(now);
         self.wake_requests(now);
@@ -343,7 +345,7 @@ impl Machine for Node {
     fn handle(&mut self, now: Instant, input: Input) {
         let is_timeout = matches!(input, Input::Timeout);
         let is_settled = codec::with_readable_level(self.config.level, || {
-            self.take(now, input);
+            self.handle_input(now, input);
             self.wake(now);
             (0..ROUNDS_MAX).any(|_| !self.route(now))
         });
@@ -367,7 +369,7 @@ impl Machine for Node {
             self.voter.as_ref().and_then(Machine::poll_timeout),
             self.coordinator.as_ref().and_then(Coordinator::poll_timeout),
             self.requests.poll_timeout(),
-            Some(self.registration.again_at),
+            Some(self.registration.next_at),
         ];
         machines.into_iter().fold(None, earliest)
     }

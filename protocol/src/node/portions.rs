@@ -23,26 +23,26 @@ const UNSENT_MAX: usize = 4;
 const CARRIED_MAX: usize = 8;
 
 /// Time after the last portion of a service at which all of them are deleted, if no release has come.
-const KEPT_FOR: Duration = Duration::from_secs(300);
+const PORTION_TTL: Duration = Duration::from_secs(300);
 
 /// Time for which a seed goes on with its last portions, while the receivers fetch the manifest.
-const LINGERS_FOR: Duration = Duration::from_secs(2);
+const LINGER_DURATION: Duration = Duration::from_secs(2);
 
 /// Portions of one service.
 #[derive(Debug)]
-struct Held {
+struct ServicePortions {
     /// Portions of this node that are not offered yet.
     waiting: VecDeque<(SignedPortion, Portion)>,
     /// Portions in the swarm, the oldest first.
     carried: VecDeque<ObjectId>,
     /// Share of the quota.
     bytes: u64,
-    until: Instant,
+    expires_at: Instant,
 }
 
 /// Portions on one node.
 #[derive(Debug, Default)]
-pub(super) struct Portions(BTreeMap<ServiceName, Held>);
+pub(super) struct Portions(BTreeMap<ServiceName, ServicePortions>);
 
 impl Portions {
     /// Returns the service of a portion in the swarm.
@@ -51,22 +51,32 @@ impl Portions {
     }
 
     /// Counts a portion against the quota; `None` if that has no room.
-    fn admit(&mut self, now: Instant, portion: &Portion) -> Option<&mut Held> {
+    fn admit(&mut self, now: Instant, portion: &Portion) -> Option<&mut ServicePortions> {
         let taken: u64 = self.0.values().map(|it| it.bytes).sum();
         if taken + portion.cost() > QUOTA_BYTES && !mutant::active(Mutant::QuotaIgnored) {
             return None;
         }
-        let new = Held { waiting: VecDeque::new(), carried: VecDeque::new(), bytes: 0, until: now };
+        let new = ServicePortions {
+            waiting: VecDeque::new(),
+            carried: VecDeque::new(),
+            bytes: 0,
+            expires_at: now,
+        };
         let held = self.0.entry(portion.service.clone()).or_insert(new);
-        (held.bytes, held.until) = (held.bytes + portion.cost(), now.after(KEPT_FOR));
+        (held.bytes, held.expires_at) = (held.bytes + portion.cost(), now.after(PORTION_TTL));
         Some(held)
     }
 }
 
 impl Node {
     /// Takes the offer of a seed. A node with a limit takes only chunks that it has asked for, and could not keep the pace.
-    pub(super) fn take_portion(&mut self, now: Instant, from: NodeId, signed: &SignedPortion) {
-        let known = self.fleet().credentials();
+    pub(super) fn handle_portion_offer(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        signed: &SignedPortion,
+    ) {
+        let known = self.cluster().credentials();
         if let Some(portion) =
             baton_release::trust::portion::verify(signed, self.config.mesh, known, self.wall_clock)
             && portion.seed == from
@@ -74,42 +84,43 @@ impl Node {
             && self.agent.awaits_successor(&portion.service, portion.base)
             && self.portions.admit(now, &portion).is_some()
         {
-            self.tell_store(PortionCommand::Reserve(signed.id(), portion));
+            self.send_portion_command(PortionCommand::Reserve(signed.id(), portion));
         }
     }
 
-    pub(super) fn take_portion_event(&mut self, now: Instant, event: PortionEvent) {
+    pub(super) fn handle_portion_event(&mut self, now: Instant, event: PortionEvent) {
         match event {
             PortionEvent::Cut(signed, portion) => {
-                let is_understood = self.fleet().level() >= Level::FIFTH;
+                let is_understood = self.cluster().level() >= Level::FIFTH;
                 if let Some(held) = self.portions.admit(now, &portion).filter(|_| is_understood) {
                     held.waiting.push_back((signed, portion));
                 }
             }
-            PortionEvent::Ended(service) => match self.portions.0.get_mut(&service) {
+            PortionEvent::ReadFinished(service) => match self.portions.0.get_mut(&service) {
                 Some(held) => {
-                    (held.waiting, held.until) = (VecDeque::new(), now.after(LINGERS_FOR))
+                    (held.waiting, held.expires_at) = (VecDeque::new(), now.after(LINGER_DURATION))
                 }
-                None => self.tell_store(PortionCommand::Discard(service)),
+                None => self.send_portion_command(PortionCommand::Discard(service)),
             },
-            PortionEvent::Reserved(id, portion) => self.carry(now, id, portion),
+            PortionEvent::Reserved(id, portion) => self.add_portion_to_swarm(now, id, portion),
         }
     }
 
     /// Offers the next portions, and drops those whose time is over. The wall clock's input each second is soon enough for that.
-    pub(super) fn tend_portions(&mut self, now: Instant) {
+    pub(super) fn wake_portions(&mut self, now: Instant) {
         if self.portions.0.is_empty() {
             return;
         }
-        while let Some((service, _)) = self.portions.0.iter().find(|(_, it)| it.until <= now) {
-            self.end_portions(now, service.clone());
+        while let Some((service, _)) = self.portions.0.iter().find(|(_, it)| it.expires_at <= now) {
+            self.discard_portions(now, service.clone());
         }
         while let Some((signed, portion)) = self.next_offer() {
-            let may_have = |it: &NodeId| self.may_have_service(*it, Some(&portion.service));
+            let may_have =
+                |neighbor: &NodeId| self.may_have_service(*neighbor, Some(&portion.service));
             let receivers = Vec::from_iter(self.swarm.neighbors().filter(may_have));
             let (id, offer) = (signed.id(), Message::Portion(signed));
             receivers.into_iter().for_each(|to| self.send(to, &offer));
-            self.carry(now, id, portion);
+            self.add_portion_to_swarm(now, id, portion);
         }
     }
 
@@ -120,7 +131,7 @@ impl Node {
         })
     }
 
-    fn carry(&mut self, now: Instant, id: ReleaseId, portion: Portion) {
+    fn add_portion_to_swarm(&mut self, now: Instant, id: ReleaseId, portion: Portion) {
         let object = ObjectId { release: id, part: ReleasePart::Content };
         let Some(held) = self.portions.0.get_mut(&portion.service) else { return };
         held.carried.push_back(object);
@@ -138,26 +149,26 @@ impl Node {
     }
 
     /// Passes on a command of the agent. A release takes the portions of its service when it is prepared.
-    pub(super) fn command_store(&mut self, now: Instant, command: StoreCommand) {
+    pub(super) fn forward_store_command(&mut self, now: Instant, command: StoreCommand) {
         let prepared = match &command {
             StoreCommand::Prepare { release } => {
-                self.agent.library().service_name(*release).cloned()
+                self.agent.release_manager().service_name(*release).cloned()
             }
             _ => None,
         };
         self.outputs.push_back(Output::Store(command));
-        prepared.into_iter().for_each(|service| self.end_portions(now, service));
+        prepared.into_iter().for_each(|service| self.discard_portions(now, service));
     }
 
-    fn end_portions(&mut self, now: Instant, service: ServiceName) {
+    fn discard_portions(&mut self, now: Instant, service: ServiceName) {
         let Some(held) = self.portions.0.remove(&service) else { return };
         for object in held.carried {
             self.swarm.handle(now, swarm::Input::Forget { object });
         }
-        self.tell_store(PortionCommand::Discard(service));
+        self.send_portion_command(PortionCommand::Discard(service));
     }
 
-    fn tell_store(&mut self, command: PortionCommand) {
+    fn send_portion_command(&mut self, command: PortionCommand) {
         self.outputs.push_back(Output::Store(StoreCommand::Portion(command)));
     }
 }

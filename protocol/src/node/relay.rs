@@ -22,16 +22,16 @@ use baton_mesh::trust::key::Signature;
 use baton_mesh::trust::key::{self, SecretKey, SignaturePurpose};
 
 /// Number of batches that are kept for the neighbors: those of several seconds.
-const KEPT_MAX: usize = 16;
+const BATCHES_MAX: usize = 16;
 
 /// Bytes of the batches in one answer. Any single batch is smaller.
-const ANSWER_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX * 3 / 4;
+const RESPONSE_BYTES_MAX: usize = CONTROL_FRAME_BYTES_MAX * 3 / 4;
 
 /// Time after which another neighbor is asked.
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time that the neighbors have to bring the entries of which a voter has told.
-const RELAYED_WITHIN: Duration = Duration::from_secs(3);
+const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Committed entries with the signature of the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,10 +58,10 @@ impl SignedBatch {
     }
 
     /// Returns the index of the first entry and the entries, if the signature is valid for this mesh.
-    fn open(&self, mesh: MeshId) -> Option<(LogIndex, Vec<CommittedEntry>)> {
+    fn verify(&self, mesh: MeshId) -> Option<(LogIndex, Vec<CommittedEntry>)> {
         key::verify(&self.by.0, SignaturePurpose::Batch, &self.bytes, &self.signature).ok()?;
-        let (of, first, entries): (MeshId, _, _) = codec::decode(&self.bytes).ok()?;
-        (of == mesh).then_some((first, entries))
+        let (signed_for, first, entries): (MeshId, _, _) = codec::decode(&self.bytes).ok()?;
+        (signed_for == mesh).then_some((first, entries))
     }
 }
 
@@ -69,31 +69,31 @@ impl SignedBatch {
 #[derive(Debug, Default)]
 pub(super) struct Relay {
     /// Latest batches, each with the index of its last entry.
-    kept: VecDeque<(LogIndex, SignedBatch)>,
+    batches: VecDeque<(LogIndex, SignedBatch)>,
     /// Neighbor that was asked, and the time until which its answer is awaited.
-    asked: Option<(NodeId, Instant)>,
+    pending_request: Option<(NodeId, Instant)>,
     /// Voter with a longer log, its last entry, and the time from which that voter is asked.
-    behind: Option<(NodeId, LogIndex, Instant)>,
+    fallback: Option<(NodeId, LogIndex, Instant)>,
 }
 
 impl Relay {
-    fn keep(&mut self, first: LogIndex, entries: usize, batch: SignedBatch) {
+    fn insert(&mut self, first: LogIndex, entries: usize, batch: SignedBatch) {
         let last = LogIndex(first.0.saturating_add(entries as u64).saturating_sub(1));
-        if self.kept.back().is_none_or(|(newest, _)| last > *newest) {
-            self.kept.push_back((last, batch));
+        if self.batches.back().is_none_or(|(newest, _)| last > *newest) {
+            self.batches.push_back((last, batch));
         }
-        if self.kept.len() > KEPT_MAX {
-            self.kept.pop_front();
+        if self.batches.len() > BATCHES_MAX {
+            self.batches.pop_front();
         }
     }
 
     /// Returns the batches with entries after an index, as many as fit into an answer.
-    pub(super) fn after(&self, index: LogIndex) -> Vec<SignedBatch> {
+    pub(super) fn batches_after(&self, index: LogIndex) -> Vec<SignedBatch> {
         let mut bytes = 0;
-        let newer = self.kept.iter().filter(|(last, _)| *last > index).map(|(_, batch)| batch);
+        let newer = self.batches.iter().filter(|(last, _)| *last > index).map(|(_, batch)| batch);
         let fits = |batch: &&SignedBatch| {
             bytes += batch.bytes.len();
-            bytes <= ANSWER_BYTES_MAX
+            bytes <= RESPONSE_BYTES_MAX
         };
         newer.take_while(fits).cloned().collect()
     }
@@ -104,7 +104,7 @@ impl Node {
     pub(super) fn spread_entries(&mut self, first: LogIndex, entries: Vec<CommittedEntry>) {
         let (receivers, message): (Vec<_>, _) = if self.swarm.is_large_mesh() {
             let batch = SignedBatch::sign(&self.config.key, self.config.mesh, first, &entries);
-            self.relay.keep(first, entries.len(), batch.clone());
+            self.relay.insert(first, entries.len(), batch.clone());
             (self.swarm.neighbors().collect(), Message::Batches(vec![batch]))
         } else {
             (
@@ -114,28 +114,28 @@ impl Node {
         };
         for to in receivers {
             // Voters get the entries from the consensus.
-            if !self.fleet().votes(to) {
+            if !self.cluster().is_voter(to) {
                 self.send(to, &message);
             }
         }
     }
 
     /// Fetches missing entries after the digest of `node` has shown that its log ends at `index`.
-    pub(super) fn take_head(&mut self, now: Instant, node: NodeId, index: LogIndex) {
-        let applied = self.fleet().applied();
-        if index <= applied || self.has_seat() {
+    pub(super) fn handle_head(&mut self, now: Instant, node: NodeId, index: LogIndex) {
+        let applied = self.cluster().applied();
+        if index <= applied || self.is_voting() {
             return;
         }
         let has_relays =
             self.swarm.is_large_mesh() && self.swarm.neighbors().any(|it| !self.is_voter(it));
-        let is_awaiting = self.relay.asked.is_some_and(|(_, until)| now < until);
+        let is_awaiting = self.relay.pending_request.is_some_and(|(_, until)| now < until);
         match (self.is_voter(node), has_relays) {
             (true, false) => self.replica.handle(now, replica::Input::Ahead(node, index)),
             (true, true) => {
-                _ = self.relay.behind.get_or_insert((node, index, now.after(RELAYED_WITHIN)))
+                _ = self.relay.fallback.get_or_insert((node, index, now.after(RELAY_TIMEOUT)))
             }
             (false, true) if !is_awaiting => {
-                self.relay.asked = Some((node, now.after(ANSWER_WITHIN)));
+                self.relay.pending_request = Some((node, now.after(RESPONSE_TIMEOUT)));
                 self.send(node, &Message::PullBatches(applied));
             }
             (false, _) => {}
@@ -144,23 +144,24 @@ impl Node {
 
     /// Asks a voter for entries that the neighbors have not brought in time.
     pub(super) fn wake_relay(&mut self, now: Instant) {
-        let overdue = self.relay.behind.take_if(|(.., from)| now >= *from);
-        if let Some((voter, index, _)) = overdue.filter(|(voter, ..)| self.follows(*voter)) {
+        let overdue = self.relay.fallback.take_if(|(.., from)| now >= *from);
+        if let Some((voter, index, _)) = overdue.filter(|(voter, ..)| self.accepts_log_from(*voter))
+        {
             self.replica.handle(now, replica::Input::Ahead(voter, index));
         }
     }
 
     /// Applies the batches that a voter has signed and that continue the log of this node.
-    pub(super) fn take_batches(&mut self, now: Instant, from: NodeId, batches: Vec<SignedBatch>) {
-        self.relay.asked.take_if(|(asked, _)| *asked == from);
-        for batch in batches.into_iter().take(KEPT_MAX) {
+    pub(super) fn handle_batches(&mut self, now: Instant, from: NodeId, batches: Vec<SignedBatch>) {
+        self.relay.pending_request.take_if(|(asked, _)| *asked == from);
+        for batch in batches.into_iter().take(BATCHES_MAX) {
             let voter = batch.by;
             // A voter that was cut off remains a voter until the log has replaced it. Another member could still deliver its batches.
-            let is_believed = self.follows(voter) && !self.removals.contains(voter);
-            let opened = is_believed.then(|| batch.open(self.config.mesh)).flatten();
-            let next = self.fleet().applied().next();
+            let is_trusted = self.accepts_log_from(voter) && !self.removals.contains(voter);
+            let opened = is_trusted.then(|| batch.verify(self.config.mesh)).flatten();
+            let next = self.cluster().applied().next();
             let Some((first, entries)) = opened.filter(|(first, _)| *first <= next) else { return };
-            self.relay.keep(first, entries.len(), batch);
+            self.relay.insert(first, entries.len(), batch);
             let message = LogMessage::Entries { first, entries };
             self.replica.handle(now, replica::Input::Message(voter, message));
         }

@@ -9,7 +9,7 @@ use baton_base::limits::NODES_MAX;
 use baton_mesh::trust::certificate::NodeCertificate;
 use baton_mesh::trust::chain;
 use baton_mesh::trust::token::KnownVoters;
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 
 /// Maximum number of connections. All members connect to the leader. Further connections are closed.
 const SESSIONS_MAX: usize = NODES_MAX;
@@ -33,7 +33,7 @@ pub struct Sessions {
 
 /// Reason for closing a connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum SessionError {
     /// Proof of membership that is not valid.
     #[error("its proof of membership is not valid: {0}")]
     Proof(String),
@@ -50,9 +50,9 @@ impl Sessions {
     ///
     /// # Errors
     /// There are too many connections.
-    pub fn open(&mut self, node: NodeId) -> Result<(), Denied> {
+    pub fn open(&mut self, node: NodeId) -> Result<(), SessionError> {
         if self.open.len() >= SESSIONS_MAX {
-            return Err(Denied::Full);
+            return Err(SessionError::Full);
         }
         self.open.insert(node, SessionTrust::Unproven);
         Ok(())
@@ -64,13 +64,13 @@ impl Sessions {
     }
 
     /// Returns how far the connection to `node` is trusted, or `None` if there is no connection.
-    pub fn standing(&self, node: NodeId) -> Option<&SessionTrust> {
+    pub fn trust(&self, node: NodeId) -> Option<&SessionTrust> {
         self.open.get(&node)
     }
 
     /// Returns whether `node` is a connected member.
     pub fn is_member(&self, node: NodeId) -> bool {
-        self.standing(node) == Some(&SessionTrust::Member)
+        self.trust(node) == Some(&SessionTrust::Member)
     }
 
     /// Returns the connected members.
@@ -86,48 +86,50 @@ impl Sessions {
     pub fn prove(
         &mut self,
         mesh: MeshId,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         vouched: bool,
         node: NodeId,
         certificate: &NodeCertificate,
-    ) -> Result<SessionTrust, Denied> {
+    ) -> Result<SessionTrust, SessionError> {
         // The log admitted the member with exactly this certificate, so its signatures need no second check.
-        let admitted = fleet.members().get(&node).is_some_and(|it| it.certificate == *certificate);
+        let admitted =
+            cluster.members().get(&node).is_some_and(|it| it.certificate == *certificate);
         if !admitted {
-            chain::verify(mesh, certificate).map_err(|error| Denied::Proof(error.to_string()))?;
+            chain::verify(mesh, certificate)
+                .map_err(|error| SessionError::Proof(error.to_string()))?;
         }
         if certificate.node != node {
-            return Err(Denied::Proof("it is another node's".to_owned()));
+            return Err(SessionError::Proof("it is another node's".to_owned()));
         }
-        if fleet.removed().contains_key(&node) {
-            return Err(Denied::Removed);
+        if cluster.removed().contains_key(&node) {
+            return Err(SessionError::Removed);
         }
-        let known = vouched || fleet.members().contains_key(&node);
-        let standing =
+        let known = vouched || cluster.members().contains_key(&node);
+        let trust =
             if known { SessionTrust::Member } else { SessionTrust::Candidate(certificate.clone()) };
-        self.open.insert(node, standing.clone());
-        Ok(standing)
+        self.open.insert(node, trust.clone());
+        Ok(trust)
     }
 
     /// Updates all connections to the roster. Returns the peers that became members, and those that are no longer
     /// members. Peers that a newer token names stay members while the roster is older than the token.
-    pub fn follow(
+    pub fn apply_roster(
         &mut self,
         me: NodeId,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         voters: &KnownVoters,
     ) -> Vec<(NodeId, SessionTrust)> {
         let mut changed = Vec::new();
-        for (node, standing) in &mut self.open {
+        for (node, trust) in &mut self.open {
             let member =
-                voters.vouch_for(*node, fleet.applied()) || fleet.members().contains_key(node);
-            let believed = *standing == SessionTrust::Member && fleet.members().contains_key(&me);
-            if member && matches!(standing, SessionTrust::Candidate(_)) {
-                *standing = SessionTrust::Member;
-                changed.push((*node, standing.clone()));
-            } else if fleet.removed().contains_key(node) || (believed && !member) {
-                *standing = SessionTrust::Unproven;
-                changed.push((*node, standing.clone()));
+                voters.vouch_for(*node, cluster.applied()) || cluster.members().contains_key(node);
+            let was_trusted = *trust == SessionTrust::Member && cluster.members().contains_key(&me);
+            if member && matches!(trust, SessionTrust::Candidate(_)) {
+                *trust = SessionTrust::Member;
+                changed.push((*node, trust.clone()));
+            } else if cluster.removed().contains_key(node) || (was_trusted && !member) {
+                *trust = SessionTrust::Unproven;
+                changed.push((*node, trust.clone()));
             }
         }
         changed

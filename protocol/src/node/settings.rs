@@ -13,26 +13,26 @@ use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_mesh::trust::credential::Signer;
 use baton_mesh::trust::key::SecretKey;
-use baton_rollout::domain::Domain;
-use baton_rollout::fleet::closed::ClosedLater;
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::event::Refusal;
-use baton_rollout::fleet::settings::edit::Edit;
-use baton_rollout::fleet::settings::keys::Secret;
-use baton_rollout::fleet::settings::lines::Lines;
-use baton_rollout::fleet::settings::{
-    BuildComparison, BuildVariables, SettingsCommand, WantedSettings,
+use baton_rollout::cluster::closed_paths::InheritedClosedPaths;
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::event::CommandRejection;
+use baton_rollout::cluster::settings::edit::SettingsEdit;
+use baton_rollout::cluster::settings::keys::Secret;
+use baton_rollout::cluster::settings::snippets::ConfigSnippets;
+use baton_rollout::cluster::settings::{
+    BuildComparison, BuildVariables, DesiredSettings, SettingsCommand,
 };
+use baton_rollout::domain::Domain;
 
 /// Time between the turns of two servers to pass a key on. Usually the first one does, and the others have nothing left to do.
-const TURN: Duration = Duration::from_secs(1);
+const SHARE_STAGGER_DELAY: Duration = Duration::from_secs(1);
 
 /// Turn of the last servers, and of the holder of the recovery key.
-const LAST_TURN: u32 = 5;
+const SHARE_POSITION_MAX: u32 = 5;
 
 /// Revision of a group's settings, in plain text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OpenRevision {
+pub struct DecryptedRevision {
     /// Id of the revision.
     pub id: RevisionId,
     /// Values of the `${name}` placeholders.
@@ -43,11 +43,11 @@ pub struct OpenRevision {
 
 /// Settings with which the processes of a group start on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Offer {
+pub struct ProcessSettings {
     /// Revision in force.
-    pub usual: Arc<OpenRevision>,
+    pub current: Arc<DecryptedRevision>,
     /// Release that gets another revision, and that revision.
-    pub on_trial: Option<(ReleaseId, Arc<OpenRevision>)>,
+    pub on_trial: Option<(ReleaseId, Arc<DecryptedRevision>)>,
     /// Whether containers get volumes that baton names. A server that goes back to a daemon below the fifth level would not mount them.
     pub keeps_volumes: bool,
     /// Hosts of each balancer whose headers the service may believe.
@@ -55,49 +55,51 @@ pub struct Offer {
     /// Main domain of the group.
     pub domain: Option<Domain>,
     /// Paths that stay closed with earlier releases; `None` before the log is known, and in a mesh that can have no site.
-    pub closed_later: Option<ClosedLater>,
+    pub closed_later: Option<InheritedClosedPaths>,
 }
 
-impl Offer {
+impl ProcessSettings {
     /// Returns the revision for a process of `release`.
-    pub fn of(&self, release: ReleaseId) -> &Arc<OpenRevision> {
+    pub fn revision_for(&self, release: ReleaseId) -> &Arc<DecryptedRevision> {
         self.on_trial
             .as_ref()
             .filter(|(tried, _)| *tried == release)
-            .map_or(&self.usual, |(_, it)| it)
+            .map_or(&self.current, |(_, it)| it)
     }
 }
 
 /// Facts from which an offer is made. They are compared without opening any secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct OfferSource {
-    revisions: WantedSettings,
+struct SettingsFingerprint {
+    revisions: DesiredSettings,
     lacks_keys: bool,
     keeps_volumes: bool,
     proxies: Vec<Vec<String>>,
     domain: Option<Domain>,
-    closed_later: Option<ClosedLater>,
+    closed_later: Option<InheritedClosedPaths>,
 }
 
 /// State of this node's work on settings.
 #[derive(Debug, Default)]
 pub(super) struct LocalSettings {
     /// Source of the last offer for each group.
-    offered: BTreeMap<GroupName, OfferSource>,
+    sent: BTreeMap<GroupName, SettingsFingerprint>,
     /// Time since which a server of each group lacks a key.
-    lacking_since: BTreeMap<GroupName, Instant>,
+    key_missing_since: BTreeMap<GroupName, Instant>,
 }
 
 impl Node {
-    fn closed_later(&self, group: &GroupName) -> Option<ClosedLater> {
-        (self.fleet().level() >= Level::FIFTH).then(|| self.fleet().closed_later(group))
+    fn closed_later(&self, group: &GroupName) -> Option<InheritedClosedPaths> {
+        (self.cluster().level() >= Level::FIFTH)
+            .then(|| self.cluster().inherited_closed_paths(group))
     }
 
     /// Returns the settings with which the processes of a group start now.
-    pub fn offer(&self, group: &GroupName) -> Offer {
-        let wanted = self.fleet().wanted_settings(group, self.config.node);
+    pub fn process_settings(&self, group: &GroupName) -> ProcessSettings {
+        let desired = self.cluster().desired_settings(group, self.config.node);
         let open = |id| {
-            let Some((vault, it)) = self.fleet().vault(group).zip(self.fleet().groups().get(group))
+            let Some((vault, it)) =
+                self.cluster().vault(group).zip(self.cluster().groups().get(group))
             else {
                 return Arc::default();
             };
@@ -105,56 +107,55 @@ impl Node {
             let mut values = vault.open(it.settings.keys(), &revision, &[&self.config.key]);
             let variables =
                 revision.variables.keys().map(|name| (name.clone(), values.remove(name)));
-            Arc::new(OpenRevision {
+            Arc::new(DecryptedRevision {
                 id,
                 vars: revision.vars.clone(),
                 variables: variables.collect_map(),
             })
         };
-        Offer {
-            usual: open(wanted.usual),
+        ProcessSettings {
+            current: open(desired.in_force),
             keeps_volumes: self.keeps_volumes(),
-            proxies: self.fleet().trusted_proxies(group, self.config.node),
+            proxies: self.cluster().trusted_proxies(group, self.config.node),
             domain: self.main_domain(group),
             closed_later: self.closed_later(group),
-            on_trial: wanted.on_trial.map(|(release, id)| (release, open(id))),
+            on_trial: desired.on_trial.map(|(release, id)| (release, open(id))),
         }
     }
 
     fn main_domain(&self, group: &GroupName) -> Option<Domain> {
-        self.fleet().groups().get(group)?.domains().first().cloned()
+        self.cluster().groups().get(group)?.domains().first().cloned()
     }
 
     fn keeps_volumes(&self) -> bool {
-        self.fleet().level() >= Level::FIFTH
+        self.cluster().level() >= Level::FIFTH
     }
 
     /// Tells the runtime of changed offers. This comes before the agent can start anything with them.
-    pub(super) fn spread_offers(&mut self) {
+    pub(super) fn send_changed_settings(&mut self) {
         for name in Vec::from_iter(self.config.groups.keys().cloned()) {
             let is_open = self
-                .fleet()
+                .cluster()
                 .groups()
                 .get(&name)
-                .is_none_or(|it| it.settings.is_open_to(self.config.node));
-            let source = OfferSource {
-                revisions: self.fleet().wanted_settings(&name, self.config.node),
+                .is_none_or(|it| it.settings.is_readable_by(self.config.node));
+            let source = SettingsFingerprint {
+                revisions: self.cluster().desired_settings(&name, self.config.node),
                 lacks_keys: !is_open,
                 keeps_volumes: self.keeps_volumes(),
-                proxies: self.fleet().trusted_proxies(&name, self.config.node),
+                proxies: self.cluster().trusted_proxies(&name, self.config.node),
                 domain: self.main_domain(&name),
                 closed_later: self.closed_later(&name),
             };
-            if self.settings.offered.insert(name.clone(), source.clone()).unwrap_or_default()
-                != source
+            if self.settings.sent.insert(name.clone(), source.clone()).unwrap_or_default() != source
             {
-                let offer = self.offer(&name);
+                let offer = self.process_settings(&name);
                 self.outputs.push_back(Output::Settings(name, offer));
             }
         }
     }
 
-    fn holders(&self) -> Vec<&SecretKey> {
+    fn decryption_keys(&self) -> Vec<&SecretKey> {
         [&self.config.key].into_iter().chain(&self.config.recovery).collect()
     }
 
@@ -162,8 +163,8 @@ impl Node {
     ///
     /// # Errors
     /// The reason, with the key that would be needed.
-    pub fn check_may_change(&self, group: &GroupName) -> Result<(), Refusal> {
-        self.fleet().check_releaser(
+    pub fn check_may_change_variables(&self, group: &GroupName) -> Result<(), CommandRejection> {
+        self.cluster().check_releaser(
             self.wall_clock,
             self.config.operator.as_ref().map(Signer::credential),
             group,
@@ -174,78 +175,80 @@ impl Node {
     ///
     /// # Errors
     /// The reason, with the key that would be needed.
-    pub fn check_all_rights(&self) -> Result<(), Refusal> {
-        self.fleet().check_all_rights(
+    pub fn check_all_rights(&self) -> Result<(), CommandRejection> {
+        self.cluster().check_all_rights(
             self.wall_clock,
             self.config.operator.as_ref().map(Signer::credential),
         )
     }
 
     /// Returns the own lines of a group; `None` if this node cannot read them.
-    pub fn lines(&self, group: &GroupName) -> Option<Lines> {
-        self.fleet().open_lines(group, &self.holders())
+    pub fn snippets(&self, group: &GroupName) -> Option<ConfigSnippets> {
+        self.cluster().open_snippets(group, &self.decryption_keys())
     }
 
     /// Returns the variables for a build of a group, as far as this node can read them.
     pub fn build_variables(&self, group: &GroupName) -> BuildVariables {
-        self.fleet().build_variables(group, &self.holders())
+        self.cluster().build_variables(group, &self.decryption_keys())
     }
 
     /// Returns the variables that the next release of a group gets; `None` unless this node runs the group, and can read all.
     pub fn service_variables(&self, group: &GroupName) -> Option<BTreeMap<String, Secret>> {
-        self.fleet().service_variables(group, self.config.node, &self.holders())
+        self.cluster().service_variables(group, self.config.node, &self.decryption_keys())
     }
 
     /// Returns the variables of a build for another server; `None` unless it is the group's builder.
     pub fn variables_for_builder(
         &self,
         group: &GroupName,
-        asker: NodeId,
+        requester: NodeId,
     ) -> Option<BuildVariables> {
-        self.fleet().variables_for_builder(group, asker, &self.holders())
+        self.cluster().variables_for_builder(group, requester, &self.decryption_keys())
     }
 
     /// Begins the comparison of earlier builds with one for `group`, by the values that this node can read.
     pub fn compare_builds(&self, group: &GroupName) -> BuildComparison<'_> {
-        self.fleet().compare_builds(group, self.holders())
+        self.cluster().compare_builds(group, self.decryption_keys())
     }
 
     /// Returns an edit without what would change nothing, as far as this node can read the present values.
-    pub fn without_unchanged(&self, mut edit: Edit) -> Edit {
-        self.fleet().drop_unchanged(&mut edit, &self.holders());
+    pub fn without_unchanged(&self, mut edit: SettingsEdit) -> SettingsEdit {
+        self.cluster().drop_unchanged(&mut edit, &self.decryption_keys());
         edit
     }
 
     /// Passes keys on to the servers that lack them, when the turn of this node has come.
     pub(super) fn share_keys(&mut self, now: Instant) {
-        let before = core::mem::take(&mut self.settings.lacking_since);
-        let (fleet, me) = (self.replica.fleet(), self.config.node);
+        let before = core::mem::take(&mut self.settings.key_missing_since);
+        let (cluster, me) = (self.replica.cluster(), self.config.node);
         let mut commands = Vec::new();
-        for (name, group) in fleet.groups() {
+        for (name, group) in cluster.groups() {
             if !group.members.contains_key(&me)
-                && !group.names_balancer(me)
+                && !group.lists_balancer(me)
                 && self.config.recovery.is_none()
             {
                 continue;
             }
-            let Some((key, _)) = fleet.missing_copies(name).first().copied() else { continue };
+            let Some((key, _)) = cluster.missing_copies(name).first().copied() else { continue };
             let since = before.get(name).copied().unwrap_or(now);
-            self.settings.lacking_since.insert(name.clone(), since);
+            self.settings.key_missing_since.insert(name.clone(), since);
             let holders =
                 group.settings.keys().get(&key).into_iter().flat_map(|it| it.servers.keys());
-            let turn = (0..LAST_TURN)
+            let position = (0..SHARE_POSITION_MAX)
                 .zip(holders)
                 .find(|(_, node)| **node == me)
-                .map_or(LAST_TURN, |(turn, _)| turn);
-            let Some(vault) = fleet.vault(name).filter(|_| now.since(since) >= TURN * turn) else {
+                .map_or(SHARE_POSITION_MAX, |(position, _)| position);
+            let Some(vault) =
+                cluster.vault(name).filter(|_| now.since(since) >= SHARE_STAGGER_DELAY * position)
+            else {
                 continue;
             };
-            let copies = fleet.make_copies(vault, &self.holders());
+            let copies = cluster.make_copies(vault, &self.decryption_keys());
             commands
                 .extend((!copies.is_empty()).then(|| SettingsCommand::Share(name.clone(), copies)));
         }
         for command in commands {
-            self.propose(now, Command::Settings(command));
+            self.propose(now, ClusterCommand::Settings(command));
         }
     }
 }

@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::node::admission::Application;
-use crate::node::levels::Levels;
+use crate::node::addresses::AddressState;
+use crate::node::admission::JoinAttempt;
+use crate::node::levels::PeerLevels;
 use crate::node::registration::Registration;
 use crate::node::relay::Relay;
-use crate::node::requests::{OWN, Requests};
+use crate::node::requests::{INTERNAL_REQUEST, PendingRequests};
 use crate::node::sessions::Sessions;
 use crate::node::settings::LocalSettings;
 use crate::node::stored::{StartError, StoredNode};
 use crate::node::updates::PendingUpdates;
 use crate::node::voters::VoterSearch;
-use crate::node::whereabouts::Whereabouts;
-use crate::node::{Node, Owner};
+use crate::node::{BatchOwner, Node};
 use crate::replica::Replica;
 use crate::state::ReplicatedState;
 use baton_base::codec;
@@ -40,10 +40,10 @@ use baton_mesh::trust::takeover::SignedTakeover;
 use baton_mesh::trust::token::KnownVoters;
 use baton_release::header::ReadHeader as _;
 use baton_rollout::agent;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::{Candidate, Command};
-use baton_rollout::fleet::group::Ports;
-use baton_rollout::fleet::signed_command::{Author, LogCommand};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::{ClusterCommand, JoinCandidate};
+use baton_rollout::cluster::group::Ports;
+use baton_rollout::cluster::signed_command::{CommandAuthor, LogCommand};
 
 /// Id of the first voter. No `AllotVoter` entry can have this index, as `Found` is entry 2 at the earliest.
 const FIRST_VOTER: VoterId = VoterId(1);
@@ -104,15 +104,15 @@ pub struct NodeConfig {
 
 impl NodeConfig {
     /// Returns the keys with which the node signs its commands.
-    pub fn author(&self) -> Author<'_> {
-        Author { mesh: self.mesh, key: &self.key, operator: self.operator.as_ref() }
+    pub fn author(&self) -> CommandAuthor<'_> {
+        CommandAuthor { mesh: self.mesh, key: &self.key, operator: self.operator.as_ref() }
     }
 
     /// Believes the voter of the last takeover, unless the voters from the token are newer.
-    fn follow(&mut self, takeover: Option<&SignedTakeover>) {
+    fn apply_takeover(&mut self, takeover: Option<&SignedTakeover>) {
         let takeover = takeover.and_then(|signed| signed.verify(self.mesh).ok());
         if let Some(takeover) = takeover.filter(|takeover| takeover.at > self.voters.as_of) {
-            self.voters = super::takeover::voters_of(&takeover);
+            self.voters = super::takeover::voters_after(&takeover);
         }
     }
 
@@ -148,12 +148,12 @@ impl Node {
     ///
     /// # Errors
     /// The disk has a value that this version cannot read.
-    pub fn found_on(
+    pub fn found_with_state(
         config: NodeConfig,
         (now, wall_clock): (Instant, UnixTime),
         name: MeshName,
         disk: &BTreeMap<DiskKey, DiskValue>,
-        inherited: &Fleet,
+        inherited: &ClusterState,
     ) -> Result<Self, StartError> {
         let settings = consensus::VoterConfig::with_tail(config.seed, config.log_tail);
         let mut node = Self::assemble(config, now, StoredNode::read(disk)?);
@@ -171,8 +171,11 @@ impl Node {
     fn founding_command(&self, name: MeshName) -> Vec<u8> {
         let (mesh, level, founder) =
             (self.config.mesh, self.config.level, self.candidate(self.incarnation));
-        let signed =
-            self.sign(OWN, LogIndex::default(), Command::Found { mesh, name, founder, level });
+        let signed = self.sign(
+            INTERNAL_REQUEST,
+            LogIndex::default(),
+            ClusterCommand::Found { mesh, name, founder, level },
+        );
         codec::encode(&LogCommand { signed, at: self.wall_clock, refusal: None })
     }
 
@@ -187,7 +190,7 @@ impl Node {
         disk: &BTreeMap<DiskKey, DiskValue>,
     ) -> Result<Self, StartError> {
         codec::with_readable_level(config.level, || {
-            Self::go_on(config, now, wall_clock, disk, StoredNode::read(disk)?)
+            Self::resume(config, now, wall_clock, disk, StoredNode::read(disk)?)
         })
     }
 
@@ -196,14 +199,14 @@ impl Node {
     ///
     /// # Errors
     /// The disk has a value that this version cannot read.
-    pub fn start_with(
+    pub fn start_with_state(
         config: NodeConfig,
         now: Instant,
         wall_clock: UnixTime,
         disk: &BTreeMap<DiskKey, DiskValue>,
         state: Arc<ReplicatedState>,
     ) -> Result<Self, StartError> {
-        Self::go_on(config, now, wall_clock, disk, StoredNode { state, ..StoredNode::read(disk)? })
+        Self::resume(config, now, wall_clock, disk, StoredNode { state, ..StoredNode::read(disk)? })
     }
 
     /// Checks that a node can start from a disk.
@@ -222,7 +225,7 @@ impl Node {
         Ok(())
     }
 
-    fn go_on(
+    fn resume(
         config: NodeConfig,
         now: Instant,
         wall_clock: UnixTime,
@@ -236,12 +239,12 @@ impl Node {
             node.voter = Some(Voter::restore(settings, now, disk)?);
         }
         node.wall_clock = wall_clock;
-        node.persist(Owner::Nobody, Vec::new());
+        node.persist(BatchOwner::Nobody, Vec::new());
         Ok(node)
     }
 
     fn assemble(mut config: NodeConfig, now: Instant, stored: StoredNode) -> Self {
-        config.follow(stored.takeover.as_ref());
+        config.apply_takeover(stored.takeover.as_ref());
         let mut rng = Rng::new(config.seed);
         let old = mutant::active(Mutant::OldIncarnation) && stored.incarnation.0 > 0;
         let next = next_incarnation(stored.incarnation, &mut rng);
@@ -260,7 +263,7 @@ impl Node {
         let write = (DiskKey::Incarnation, Some(codec::encode(&incarnation).into()));
         Self {
             sessions: Sessions::default(),
-            levels: Levels::default(),
+            levels: PeerLevels::default(),
             membership,
             gossip: Gossip::new(rng.next_u64(), |signed| {
                 signed.header().ok().map(|header| (header.service, header.sequence))
@@ -281,20 +284,20 @@ impl Node {
             farewell: None,
             coordinator: None,
             // Above every number of earlier incarnations, so that no old answer is taken for a new one.
-            requests: Requests::new(incarnation.without_random_part().0),
+            requests: PendingRequests::new(incarnation.without_random_part().0),
             leader: None,
             leader_term: Term(0),
-            leader_heard: now,
+            leader_heard_at: now,
             voter_search: VoterSearch::default(),
             role: VoterRole::Follower { leader: None },
             wall_clock: UnixTime::default(),
-            application: Application::default(),
+            application: JoinAttempt::default(),
             portions: Default::default(),
             removals: stored.removals.into(),
             takeover: stored.takeover,
             entries_from: None,
             registration: Registration::new(now),
-            whereabouts: Whereabouts::default(),
+            address_state: AddressState::default(),
             settings: LocalSettings::default(),
             pending_updates: PendingUpdates::all(),
             tokens: BTreeMap::new(),
@@ -303,15 +306,15 @@ impl Node {
             kept_entries: stored.entries,
             incarnation,
             first_writes: vec![write],
-            incarnation_kept: false,
+            is_incarnation_durable: false,
             rng,
             config,
         }
     }
 
     /// Returns the application with which this node asks to be admitted.
-    pub(super) fn candidate(&self, incarnation: Incarnation) -> Candidate {
-        Candidate {
+    pub(super) fn candidate(&self, incarnation: Incarnation) -> JoinCandidate {
+        JoinCandidate {
             certificate: self.config.certificate.clone(),
             name: self.config.name.clone(),
             zone: self.config.zone.clone(),

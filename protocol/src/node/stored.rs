@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::node::removals::Orders;
+use crate::node::removals::RemovalCommands;
 use crate::state::ReplicatedState;
 use baton_base::codec::{self, DecodeError};
 use baton_base::disk::{DiskKey, DiskValue};
@@ -11,7 +11,7 @@ use baton_base::id::{GroupName, Incarnation, LogIndex, PermitId};
 use baton_mesh::consensus::RestoreError;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_rollout::agent::journal::Journal;
-use baton_rollout::fleet::Fleet;
+use baton_rollout::cluster::ClusterState;
 
 /// Reason why the disk cannot be used. Nothing was changed on it.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,7 @@ pub(super) struct StoredNode {
     pub(super) maintenance: Option<PermitId>,
     pub(super) address_book: Option<Vec<u8>>,
     pub(super) entries: BTreeSet<LogIndex>,
-    pub(super) removals: Orders,
+    pub(super) removals: RemovalCommands,
     pub(super) takeover: Option<SignedTakeover>,
 }
 
@@ -51,9 +51,9 @@ impl StoredNode {
                 DiskKey::Incarnation => {
                     stored.incarnation = codec::decode(bytes).map_err(unreadable)?;
                 }
-                DiskKey::Fleet => {
-                    let fleet: Fleet = codec::decode_large(bytes).map_err(unreadable)?;
-                    stored.state = Arc::new(fleet.into());
+                DiskKey::ClusterState => {
+                    let cluster: ClusterState = codec::decode_large(bytes).map_err(unreadable)?;
+                    stored.state = Arc::new(cluster.into());
                 }
                 DiskKey::Journal(group) => {
                     let journal = codec::decode(bytes).map_err(unreadable)?;

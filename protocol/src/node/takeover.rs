@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::node::event::{Failure, Output};
-use crate::node::requests::Asker;
-use crate::node::{Node, Owner};
+use crate::node::event::{OperationError, Output};
+use crate::node::requests::Requester;
+use crate::node::{BatchOwner, Node};
 use crate::replica;
 use crate::wire::Message;
 use baton_base::codec;
@@ -15,11 +15,11 @@ use baton_base::time::Instant;
 use baton_mesh::consensus::{TakeoverStart, Voter, VoterConfig};
 use baton_mesh::trust::takeover::{SignedTakeover, Takeover};
 use baton_mesh::trust::token::KnownVoters;
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::signed_command::LogCommand;
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::signed_command::LogCommand;
 
 /// Returns the voters that all servers with an older state believe.
-pub(super) fn voters_of(takeover: &Takeover) -> KnownVoters {
+pub(super) fn voters_after(takeover: &Takeover) -> KnownVoters {
     KnownVoters { as_of: takeover.at, nodes: vec![takeover.voter] }
 }
 
@@ -33,7 +33,7 @@ impl Node {
         person: String,
     ) {
         if let Err(failure) = self.begin_takeover(now, id, (signed, as_is), person) {
-            self.outputs.push_back(Output::Answer(id, Err(failure)));
+            self.outputs.push_back(Output::Response(id, Err(failure)));
         }
     }
 
@@ -43,29 +43,29 @@ impl Node {
         id: RequestId,
         (signed, as_is): (SignedTakeover, bool),
         person: String,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), OperationError> {
         let takeover = signed.verify(self.config.mesh);
-        let takeover = takeover.map_err(|error| Failure::Refused(error.to_string()))?;
-        self.check_takeover(&takeover).map_err(Failure::Refused)?;
+        let takeover = takeover.map_err(|error| OperationError::Refused(error.to_string()))?;
+        self.check_takeover(&takeover).map_err(OperationError::Refused)?;
         if !as_is {
             self.catch_up(now, &takeover)?;
         }
-        let after = self.fleet().applied();
-        let command = Command::TakeOver { takeover: signed.clone(), person };
-        let number = self.requests.add(now, Asker::Person(id), after, command.clone());
-        let number = number.ok_or(Failure::Busy)?;
+        let after = self.cluster().applied();
+        let command = ClusterCommand::TakeOver { takeover: signed.clone(), person };
+        let number = self.requests.add(now, Requester::User(id), after, command.clone());
+        let number = number.ok_or(OperationError::Busy)?;
         let command = self.sign(number, after, command);
         let command = LogCommand { signed: command, at: self.wall_clock, refusal: None };
-        let voter = self.lone_voter(now, (&takeover, &signed), command);
-        self.voter = Some(voter.map_err(Failure::Refused)?);
+        let voter = self.create_sole_voter(now, (&takeover, &signed), command);
+        self.voter = Some(voter.map_err(OperationError::Refused)?);
         self.takeover = Some(signed);
-        self.believe(now, &takeover);
+        self.trust_takeover(now, &takeover);
         self.collect_voter(now);
         Ok(())
     }
 
     /// Creates the only voter of the mesh, whose log goes on from the state that this node has.
-    fn lone_voter(
+    fn create_sole_voter(
         &mut self,
         now: Instant,
         (takeover, signed): (&Takeover, &SignedTakeover),
@@ -73,7 +73,7 @@ impl Node {
     ) -> Result<Voter, String> {
         let settings = VoterConfig::with_tail(self.rng.next_u64(), self.config.log_tail);
         // In one batch, a crash leaves either the old log or the new one.
-        let mut writes = self.writes_without_log();
+        let mut writes = self.log_deletion_writes();
         writes.push((DiskKey::Takeover, Some(codec::encode(signed).into())));
         let start = TakeoverStart {
             voter: VoterId(takeover.at.0),
@@ -84,17 +84,17 @@ impl Node {
             command: codec::encode(&command),
             extra_writes: writes,
         };
-        let fleet = self.replica.fleet();
+        let cluster = self.replica.cluster();
         Voter::take_over(settings, start, now, |voters| {
-            codec::encode(&fleet.continued_at(takeover.at, voters))
+            codec::encode(&cluster.continued_at(takeover.at, voters))
         })
         .map_err(|error| error.to_string())
     }
 
     /// Checks that the mesh needs a takeover, and that this node is the right one.
     fn check_takeover(&self, takeover: &Takeover) -> Result<(), String> {
-        let fleet = self.fleet();
-        if takeover.voter != self.config.node || !self.is_member() || !self.incarnation_kept {
+        let cluster = self.cluster();
+        if takeover.voter != self.config.node || !self.is_member() || !self.is_incarnation_durable {
             return Err("the takeover is for another server".to_owned());
         }
         if takeover.at <= self.log_floor() || takeover.lost.contains(&self.config.node) {
@@ -105,7 +105,7 @@ impl Node {
                         remove"
                 .to_owned());
         }
-        let is_open = |node: &NodeId| {
+        let is_unaccounted_for = |node: &NodeId| {
             *node != self.config.node
                 && !self.sessions.is_member(*node)
                 && !takeover.lost.contains(node)
@@ -113,14 +113,14 @@ impl Node {
         if let Some((node, author)) = self.cut_off_by(&takeover.lost) {
             return Err(format!(
                 "{0} was cut off by order of {1}. Switch {0} off as well, and add --off {0}",
-                fleet.called(node),
-                fleet.called(author)
+                cluster.node_name(node),
+                cluster.node_name(author)
             ));
         }
-        match fleet.voters().voters.values().copied().find(is_open) {
-            Some(silent) => Err(format!(
+        match cluster.voters().voters.values().copied().find(is_unaccounted_for) {
+            Some(unreachable) => Err(format!(
                 "{0} votes and does not answer. Switch it on, or state that it is off for good: --off {0}",
-                fleet.called(silent)
+                cluster.node_name(unreachable)
             )),
             None => Ok(()),
         }
@@ -128,27 +128,27 @@ impl Node {
 
     /// Fetches later log entries from the member that has the most, so that none is lost. Until they are here, the takeover is
     /// refused.
-    fn catch_up(&mut self, now: Instant, takeover: &Takeover) -> Result<(), Failure> {
-        let ahead = self.ahead_of_this(&takeover.lost);
+    fn catch_up(&mut self, now: Instant, takeover: &Takeover) -> Result<(), OperationError> {
+        let ahead = self.most_advanced_member(&takeover.lost);
         self.entries_from = ahead.map(|(node, _)| node);
         let Some((node, index)) = ahead else { return Ok(()) };
         self.replica.handle(now, replica::Input::Ahead(node, index));
-        Err(Failure::Conflict(format!(
+        Err(OperationError::Conflict(format!(
             "{0} claims to know later changes, which this server tries to fetch. Repeat the command. If that does not help: run it \
              on {0}, or go on without these changes by --as-is",
-            self.fleet().called(node)
+            self.cluster().node_name(node)
         )))
     }
 
     /// Returns the connected member with the newest state, if it is newer than that of this node.
-    fn ahead_of_this(&self, lost: &BTreeSet<NodeId>) -> Option<(NodeId, LogIndex)> {
+    fn most_advanced_member(&self, lost: &BTreeSet<NodeId>) -> Option<(NodeId, LogIndex)> {
         let heads = self.gossip.heads().filter(|(node, _)| !lost.contains(node));
         let newest = heads.max_by_key(|(_, index)| *index);
-        newest.filter(|(_, index)| *index > self.fleet().applied())
+        newest.filter(|(_, index)| *index > self.cluster().applied())
     }
 
     /// Follows a takeover by another node. Its state replaces that of this node, even if this node knows later entries.
-    pub(super) fn take_takeover(&mut self, now: Instant, from: NodeId, signed: SignedTakeover) {
+    pub(super) fn handle_takeover(&mut self, now: Instant, from: NodeId, signed: SignedTakeover) {
         let takeover = match signed.verify(self.config.mesh) {
             Ok(takeover) => takeover,
             Err(error) => return self.hang_up(from, error.to_string()),
@@ -157,27 +157,27 @@ impl Node {
         let is_own = takeover.voter == self.config.node;
         if takeover.at <= self.log_floor() || is_own {
             if is_own && self.takeover.is_none() {
-                self.keep_takeover(signed);
+                self.persist_takeover(signed);
             }
             return;
         }
         if self.voter.is_some() {
-            self.retire(now);
+            self.retire_voter(now);
         }
-        self.keep_takeover(signed);
-        self.believe(now, &takeover);
-        self.spread_takeover();
+        self.persist_takeover(signed);
+        self.trust_takeover(now, &takeover);
+        self.broadcast_takeover();
     }
 
-    fn keep_takeover(&mut self, signed: SignedTakeover) {
+    fn persist_takeover(&mut self, signed: SignedTakeover) {
         let value = codec::encode(&signed);
-        self.persist(Owner::Nobody, vec![(DiskKey::Takeover, Some(value.into()))]);
+        self.persist(BatchOwner::Nobody, vec![(DiskKey::Takeover, Some(value.into()))]);
         self.takeover = Some(signed);
     }
 
     /// Believes only the voter of a takeover until this node has its state.
-    fn believe(&mut self, now: Instant, takeover: &Takeover) {
-        self.config.voters = voters_of(takeover);
+    fn trust_takeover(&mut self, now: Instant, takeover: &Takeover) {
+        self.config.voters = voters_after(takeover);
         self.leader_term = Term(0);
         self.set_leader(now, None);
     }
@@ -188,23 +188,23 @@ impl Node {
         let signed = self.takeover.as_ref();
         let last = signed.and_then(|signed| signed.verify(self.config.mesh).ok());
         let last = last.map_or(LogIndex(0), |takeover| takeover.at);
-        self.fleet().applied().max(self.config.voters.as_of).max(last)
+        self.cluster().applied().max(self.config.voters.as_of).max(last)
     }
 
     /// Tells all members of the last takeover.
-    pub(super) fn spread_takeover(&mut self) {
+    pub(super) fn broadcast_takeover(&mut self) {
         let members: Vec<_> = self.sessions.members().collect();
         for member in members {
-            self.tell_takeover(member);
+            self.send_takeover(member);
         }
     }
 
     /// Tells a member of the last takeover, as it may have been away at that time.
-    pub(super) fn tell_takeover(&mut self, to: NodeId) {
+    pub(super) fn send_takeover(&mut self, to: NodeId) {
         let Some(signed) = self.takeover.clone() else { return };
         // Until the own log is on disk, a crash would leave a mesh that believes nobody.
         let is_own = self.config.voters.nodes == [self.config.node];
-        if !is_own || self.fleet().voters().has_vote(self.config.node) && self.leader.is_some() {
+        if !is_own || self.cluster().voters().has_vote(self.config.node) && self.leader.is_some() {
             self.send(to, &Message::Takeover(signed));
         }
     }

@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 
-use crate::node::event::{Input, Note, Output};
-use crate::node::requests::Asker;
+use crate::node::event::{Input, NodeDiagnostic, Output};
+use crate::node::requests::Requester;
 use crate::node::{Node, NodeConfig};
 use crate::wire::Message;
 use baton_base::codec;
@@ -19,8 +19,8 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::{
     JoinToken, KnownVoters, MeshContacts, TokenTerms, founder_certificate,
 };
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::group::Ports;
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::group::Ports;
 
 mod attacks;
 mod levels;
@@ -72,8 +72,8 @@ struct Pair {
     peers: [Node; 2],
     now: Instant,
     /// Times at which the second node asked to be admitted.
-    asked: Vec<Duration>,
-    refusals: Vec<String>,
+    application_times: Vec<Duration>,
+    rejections: Vec<String>,
 }
 
 impl Pair {
@@ -92,14 +92,15 @@ impl Pair {
         let shop = "shop".parse().unwrap();
         let token = JoinToken::issue(&root, shop, [5; 32], terms, MeshContacts::default());
         let config = |key, certificate, name| config(key, mesh, certificate, name);
-        let founds = config(founder_key(), founder_certificate(&root, [6; 32], first), "web-01");
-        let joins = config(second_key, token.certify(second, role).unwrap(), name);
+        let founder_config =
+            config(founder_key(), founder_certificate(&root, [6; 32], first), "web-01");
+        let joiner_config = config(second_key, token.certify(second, role).unwrap(), name);
         let (now, shop) = (Instant::ZERO, "shop".parse().unwrap());
-        let founder = Node::found(founds, now, TODAY, shop).unwrap();
-        let joiner = Node::start(joins, now, TODAY, &[].into()).unwrap();
+        let founder = Node::found(founder_config, now, TODAY, shop).unwrap();
+        let joiner = Node::start(joiner_config, now, TODAY, &[].into()).unwrap();
         let peers = [founder, joiner];
-        let mut pair = Self { peers, now, asked: Vec::new(), refusals: Vec::new() };
-        pair.passes(5); // the founder leads
+        let mut pair = Self { peers, now, application_times: Vec::new(), rejections: Vec::new() };
+        pair.advance(5); // the founder leads
         for (at, node) in [(0, second), (1, first)] {
             pair.peers[at].handle(
                 pair.now,
@@ -113,12 +114,12 @@ impl Pair {
         pair
     }
 
-    fn passes(&mut self, seconds: u64) {
+    fn advance(&mut self, seconds: u64) {
         for _ in 0..seconds * 10 {
             self.now = self.now.after(Duration::from_millis(100));
             self.peers.iter_mut().for_each(|peer| peer.handle(self.now, Input::Timeout));
             while let Some((at, output)) = self.next_output() {
-                self.take(at, output);
+                self.handle_output(at, output);
             }
         }
     }
@@ -128,46 +129,50 @@ impl Pair {
         peers.find_map(|(at, peer)| peer.poll_output().map(|output| (at, output)))
     }
 
-    pub(super) fn take(&mut self, at: usize, output: Output) {
+    pub(super) fn handle_output(&mut self, at: usize, output: Output) {
         match output {
             Output::Persist(batch) => {
                 self.peers[at].handle(self.now, Input::Persisted(batch.token));
             }
             Output::Send { frame, .. } => {
                 if let Ok(Message::Apply(_)) = codec::decode(&frame) {
-                    self.asked.push(self.now.since(Instant::ZERO));
+                    self.application_times.push(self.now.since(Instant::ZERO));
                 }
                 let from = self.peers[at].id();
                 self.peers[1 - at].handle(self.now, Input::Control { from, frame });
             }
-            Output::Note(Note::NotAdmitted { reason }) => self.refusals.push(reason),
+            Output::Diagnostic(NodeDiagnostic::NotAdmitted { reason }) => {
+                self.rejections.push(reason)
+            }
             _ => {}
         }
     }
 
     pub(super) fn members(&self) -> [usize; 2] {
-        [0, 1].map(|at| self.peers[at].fleet().members().len())
+        [0, 1].map(|at| self.peers[at].cluster().members().len())
     }
 }
 
 #[test]
-fn who_has_a_token_is_let_in() {
+fn node_with_a_token_is_admitted() {
     let mut pair = Pair::new("web-02");
-    pair.passes(5);
+    pair.advance(5);
     assert_eq!(pair.members(), [2, 2]);
-    assert!(pair.refusals.is_empty());
+    assert!(pair.rejections.is_empty());
 }
 
 /// Each attempt adds an entry to the log.
 #[test]
-fn who_is_told_no_is_silent_for_half_a_minute_and_asks_again_then() {
+fn rejected_node_retries_after_half_a_minute() {
     let mut pair = Pair::new("web-01");
-    pair.passes(20);
-    assert_eq!(pair.asked.len(), 1);
-    assert_eq!(pair.refusals.len(), 1);
-    assert!(pair.refusals[0].contains("baton nodes replace web-01"), "{:?}", pair.refusals);
-    pair.passes(40);
-    let [first, second] = pair.asked[..] else { panic!("{:?}", pair.asked) };
+    pair.advance(20);
+    assert_eq!(pair.application_times.len(), 1);
+    assert_eq!(pair.rejections.len(), 1);
+    assert!(pair.rejections[0].contains("baton nodes replace web-01"), "{:?}", pair.rejections);
+    pair.advance(40);
+    let [first, second] = pair.application_times[..] else {
+        panic!("{:?}", pair.application_times)
+    };
     let pause = second - first;
     assert!((30..=32).contains(&pause.as_secs()), "{pause:?}");
     assert_eq!(pair.members()[0], 1);
@@ -175,18 +180,18 @@ fn who_is_told_no_is_silent_for_half_a_minute_and_asks_again_then() {
 
 /// The founder leads. Any other node may repeat what an old leader said, or lie.
 #[test]
-fn only_the_leader_says_that_a_request_was_not_taken() {
+fn not_proposed_is_accepted_only_from_the_leader() {
     let mut pair = Pair::new("web-02");
-    pair.passes(5);
+    pair.advance(5);
     for (at, heard) in [(0, false), (1, true)] {
         let (now, from) = (pair.now, pair.peers[1 - at].id());
         let peer = &mut pair.peers[at];
-        let command = Command::Live { incarnation: Incarnation(1) };
-        let asker = Asker::Person(RequestId(1));
-        let number = peer.requests.add(now, asker, LogIndex(1), command).unwrap();
+        let command = ClusterCommand::Live { incarnation: Incarnation(1) };
+        let requester = Requester::User(RequestId(1));
+        let number = peer.requests.add(now, requester, LogIndex(1), command).unwrap();
         let frame = codec::encode(&Message::NotProposed(number, "no".to_owned()));
         peer.handle(now, Input::Control { from, frame });
-        let pending = peer.requests.answered(number).unwrap();
-        assert_eq!(pending.obstacle.is_some(), heard, "{at}");
+        let pending = peer.requests.complete(number).unwrap();
+        assert_eq!(pending.blocker.is_some(), heard, "{at}");
     }
 }

@@ -1,9 +1,9 @@
 //! Changes of the replicated state that the machines of this node have not been told yet.
 
 use crate::node::Node;
-use crate::node::event::{Note, Output};
+use crate::node::event::{NodeDiagnostic, Output};
 use crate::node::operations;
-use crate::node::requests::{Asker, OWN};
+use crate::node::requests::{INTERNAL_REQUEST, Requester};
 use crate::wire::Message;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, RolloutId};
@@ -12,10 +12,10 @@ use baton_base::time::Instant;
 use baton_mesh::swarm;
 use baton_rollout::agent;
 use baton_rollout::agent::desired_state::DesiredState;
+use baton_rollout::cluster::AppliedEntry;
+use baton_rollout::cluster::event::ClusterEvent;
+use baton_rollout::cluster::group::Group;
 use baton_rollout::coordinator;
-use baton_rollout::fleet::Applied;
-use baton_rollout::fleet::event::Event;
-use baton_rollout::fleet::group::Group;
 
 /// Machines that must be told. In a large mesh, most entries are about permits of other nodes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,18 +34,21 @@ impl PendingUpdates {
     }
 
     /// Records the changes of an entry that was applied on node `me`.
-    pub(super) fn note(&mut self, me: NodeId, follows_all_permits: bool, applied: &Applied) {
+    pub(super) fn record(&mut self, me: NodeId, follows_all_permits: bool, applied: &AppliedEntry) {
         self.any = true;
         for event in applied.outcome.iter().flatten() {
             match event {
-                Event::RosterChanged | Event::VoterAllotted(..) => {
+                ClusterEvent::RosterChanged | ClusterEvent::VoterAllotted(..) => {
                     (self.roster, self.desired_state) = (true, true);
                 }
-                Event::GroupChanged(_) | Event::ReleaseRegistered | Event::RolloutChanged(_) => {
+                ClusterEvent::GroupChanged(_)
+                | ClusterEvent::ReleaseRegistered
+                | ClusterEvent::RolloutChanged(_) => {
                     self.desired_state = true;
                 }
-                Event::RunChanged(node) => self.desired_state |= *node == me,
-                Event::PermitChanged(_, node) | Event::MaintenanceChanged(_, node) => {
+                ClusterEvent::RunChanged(node) => self.desired_state |= *node == me,
+                ClusterEvent::PermitChanged(_, node)
+                | ClusterEvent::MaintenanceChanged(_, node) => {
                     self.desired_state |= *node == me || follows_all_permits;
                 }
             }
@@ -55,49 +58,53 @@ impl PendingUpdates {
 
 impl Node {
     /// Handles an entry that was applied on this node.
-    pub(super) fn applied(&mut self, now: Instant, applied: &Applied) {
+    pub(super) fn handle_applied(&mut self, now: Instant, applied: &AppliedEntry) {
         // Gates are measured once the last permit of a stage is closed. The weight of a canary depends on their number.
-        let has_canaries = self.fleet().groups().values().any(|it| it.canary_stage().is_some());
+        let has_canaries = self.cluster().groups().values().any(|it| it.canary_stage().is_some());
         let follows_all_permits =
-            has_canaries || !self.config.gates.is_empty() || self.agent.awaits_first_turn();
-        self.pending_updates.note(self.config.node, follows_all_permits, applied);
+            has_canaries || !self.config.gates.is_empty() || self.agent.awaits_first_permit();
+        self.pending_updates.record(self.config.node, follows_all_permits, applied);
         if let Some((by, request)) = applied.origin
             && by == self.config.node
-            && request != OWN
+            && request != INTERNAL_REQUEST
         {
-            self.answer(request, applied);
+            self.respond(request, applied);
         }
         let outcome = applied.outcome.as_deref().unwrap_or_default();
-        let groups = outcome.iter().filter_map(|event| match event {
-            Event::RolloutChanged(rollout) => Some(*rollout),
+        let changed = outcome.iter().filter_map(|event| match event {
+            ClusterEvent::RolloutChanged(rollout) => Some(*rollout),
             _ => None,
         });
-        let rollouts: Vec<_> = groups.collect();
+        let rollouts: Vec<_> = changed.collect();
         for rollout in rollouts {
-            self.note_rollout(rollout);
+            self.log_rollout(rollout);
         }
         if let (Some(coordinator), Some((by, _))) = (&mut self.coordinator, applied.origin)
             && by == self.config.node
         {
-            coordinator.handle(now, self.replica.fleet(), coordinator::Input::Decided);
+            coordinator.handle(now, self.replica.cluster(), coordinator::Input::Decided);
         }
     }
 
-    fn note_rollout(&mut self, id: RolloutId) {
-        let all = self.fleet().groups().values().flat_map(|group| &group.rollouts);
+    fn log_rollout(&mut self, id: RolloutId) {
+        let all = self.cluster().groups().values().flat_map(|group| &group.rollouts);
         let Some(rollout) = all.into_iter().find(|rollout| rollout.id == id) else { return };
         let (group, phase) = (rollout.group.clone(), format!("{:?}", rollout.phase));
-        self.outputs.push_back(Output::Note(Note::Rollout { group, rollout: id, phase }));
+        self.outputs.push_back(Output::Diagnostic(NodeDiagnostic::Rollout {
+            group,
+            rollout: id,
+            phase,
+        }));
     }
 
-    fn answer(&mut self, request: u64, applied: &Applied) {
-        let Some(pending) = self.requests.answered(request) else { return };
-        match pending.asker {
-            Asker::Person(id) => {
-                let answer = operations::answer(applied);
-                self.outputs.push_back(Output::Answer(id, answer));
+    fn respond(&mut self, request: u64, applied: &AppliedEntry) {
+        let Some(pending) = self.requests.complete(request) else { return };
+        match pending.requester {
+            Requester::User(id) => {
+                let response = operations::response_for(applied);
+                self.outputs.push_back(Output::Response(id, response));
             }
-            Asker::Candidate(node) => {
+            Requester::Candidate(node) => {
                 let verdict = applied.outcome.as_ref().map(|_| ()).map_err(ToString::to_string);
                 self.send(node, &Message::Verdict(verdict));
             }
@@ -105,21 +112,22 @@ impl Node {
     }
 
     /// Passes changes of the replicated state on to the machines that depend on them.
-    pub(super) fn spread_fleet(&mut self, now: Instant) {
+    pub(super) fn propagate_state(&mut self, now: Instant) {
         let PendingUpdates { roster, desired_state, .. } =
             core::mem::take(&mut self.pending_updates);
-        self.tell_head(now);
+        self.gossip_head(now);
         if roster {
-            self.follow_roster(now);
-            self.follow_voters(now);
+            self.apply_roster(now);
+            self.reconcile_voter(now);
         }
         if desired_state {
-            self.spread_offers();
-            let urgent = self.fleet().groups().values().filter_map(Group::returns_to).collect_set();
+            self.send_changed_settings();
+            let urgent =
+                self.cluster().groups().values().filter_map(Group::returns_to).collect_set();
             self.swarm.handle(now, swarm::Input::Urgent(urgent));
-            let mut desired = DesiredState::of(self.replica.fleet(), self.config.node);
+            let mut desired = DesiredState::for_node(self.replica.cluster(), self.config.node);
             if !self.config.gates.is_empty() {
-                desired.gated = self.replica.fleet().gated_stages();
+                desired.gated = self.replica.cluster().gated_stages();
             }
             for (name, assignment) in &mut desired.assignments {
                 assignment.has_hooks = self.config.hooks.contains(name);
@@ -133,7 +141,7 @@ impl Node {
         }
         if let Some(coordinator) = &mut self.coordinator {
             let input = coordinator::Input::Changed { roster };
-            coordinator.handle(now, self.replica.fleet(), input);
+            coordinator.handle(now, self.replica.cluster(), input);
         }
     }
 }

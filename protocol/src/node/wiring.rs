@@ -1,10 +1,10 @@
 //! Wiring: passes the outputs of each machine to the inputs of the others, or to the driver.
 
-use crate::node::event::{Note, Output};
-use crate::node::requests::OWN;
+use crate::node::event::{NodeDiagnostic, Output};
+use crate::node::requests::INTERNAL_REQUEST;
 use crate::node::start::swarm_zone;
 use crate::node::updates::PendingUpdates;
-use crate::node::{Node, Owner};
+use crate::node::{BatchOwner, Node};
 use crate::replica;
 use crate::wire::Message;
 use baton_base::disk::DiskKey;
@@ -31,7 +31,7 @@ impl Node {
         any |= self.collect_agent(now);
         any |= self.collect_coordinator(now);
         if self.pending_updates.any {
-            self.spread_fleet(now);
+            self.propagate_state(now);
             any = true;
         }
         any
@@ -46,7 +46,10 @@ impl Node {
                     self.outputs.push_back(Output::Connection(command));
                 }
                 membership::Output::SaveAddressBook(book) => {
-                    self.persist(Owner::Nobody, vec![(DiskKey::AddressBook, Some(book.into()))]);
+                    self.persist(
+                        BatchOwner::Nobody,
+                        vec![(DiskKey::AddressBook, Some(book.into()))],
+                    );
                 }
                 membership::Output::Up { node } => {
                     self.gossip.handle(now, gossip::Input::Up { node });
@@ -73,13 +76,14 @@ impl Node {
             any = true;
             match output {
                 gossip::Output::Send { to, message } => self.send(to, &Message::Gossip(message)),
-                gossip::Output::Received { from: _, header } => self.judge_header(now, header),
+                gossip::Output::Received { from: _, header } => self.handle_header(now, header),
                 gossip::Output::NeighborHead { node, head } => {
-                    self.hear_of_leader(now, node, head);
-                    self.take_head(now, node, head.index);
+                    self.learn_leader(now, node, head);
+                    self.handle_head(now, node, head.index);
                 }
                 gossip::Output::Misbehaved { node, reason } => {
-                    self.outputs.push_back(Output::Note(Note::Misbehaved { node, reason }));
+                    self.outputs
+                        .push_back(Output::Diagnostic(NodeDiagnostic::Misbehaved { node, reason }));
                 }
             }
         }
@@ -87,15 +91,15 @@ impl Node {
     }
 
     /// Keeps and spreads a release only if a publisher of the mesh has signed it, and every member can read it.
-    fn judge_header(&mut self, now: Instant, header: SignedHeader) {
+    fn handle_header(&mut self, now: Instant, header: SignedHeader) {
         let release = header.id();
-        let known = self.fleet().credentials();
-        let is_readable = Level::for_frame(&header.bytes) <= self.fleet().level();
+        let known = self.cluster().credentials();
+        let is_readable = Level::for_frame(&header.bytes) <= self.cluster().level();
         let keep = is_readable
             && baton_release::trust::release::verify(&header, self.config.mesh, known).is_ok();
         self.gossip.handle(now, gossip::Input::Verdict { release, keep });
         if keep {
-            self.agent.handle(now, agent::Input::Heard(header));
+            self.agent.handle(now, agent::Input::Announced(header));
         }
     }
 
@@ -106,7 +110,7 @@ impl Node {
             match output {
                 swarm::Output::Send { to, message } => self.send(to, &Message::Swarm(message)),
                 swarm::Output::Transfer(TransferCommand::Upload { to, object, index })
-                    if !self.may_have(to, Some(object)) =>
+                    if !self.may_have_object(to, Some(object)) =>
                 {
                     let refused = TransferEvent::UploadFailed { to, object, index };
                     self.swarm.handle(now, swarm::Input::Transfer(refused));
@@ -119,7 +123,8 @@ impl Node {
                 }
                 swarm::Output::Misbehaved { node, reason } => {
                     let reason = reason.to_string();
-                    self.outputs.push_back(Output::Note(Note::Misbehaved { node, reason }));
+                    self.outputs
+                        .push_back(Output::Diagnostic(NodeDiagnostic::Misbehaved { node, reason }));
                 }
             }
         }
@@ -130,18 +135,18 @@ impl Node {
         let mut any = false;
         while let Some(output) = self.voter.as_mut().and_then(|voter| voter.poll_output()) {
             any = true;
-            self.take_voter_output(now, output);
+            self.handle_voter_output(now, output);
         }
         any
     }
 
-    fn take_voter_output(&mut self, now: Instant, output: consensus::Output) {
+    fn handle_voter_output(&mut self, now: Instant, output: consensus::Output) {
         use consensus::Output as Out;
         match output {
             Out::Persist(batch) => {
                 let Some(id) = self.voter.as_ref().map(Voter::id) else { return };
                 self.track_entries(&batch.writes);
-                self.persist(Owner::Voter(id, batch.token), batch.writes);
+                self.persist(BatchOwner::Voter(id, batch.token), batch.writes);
             }
             Out::Send { to, message } => self.send(to, &Message::Voter(message)),
             Out::Committed { index, entry, .. } => {
@@ -150,21 +155,21 @@ impl Node {
             Out::InstallSnapshot { index, snapshot, .. } => {
                 self.replica.handle(now, replica::Input::Install(index, snapshot));
             }
-            Out::CreateSnapshot { at } => self.give_snapshot(now, at),
+            Out::CreateSnapshot { at } => self.provide_snapshot(now, at),
             Out::FetchSnapshot { from, index, hash, length } => {
                 self.replica.handle(now, replica::Input::Fetch { from, index, hash, length });
             }
-            Out::Role(role) => self.take_role(now, role),
+            Out::Role(role) => self.handle_role_change(now, role),
             Out::UnknownVoter { voter, node } => {
-                let known = self.fleet().members().get(&node).and_then(|member| member.voter);
+                let known = self.cluster().members().get(&node).and_then(|member| member.voter);
                 if known == Some(voter) {
-                    self.introduce(now);
+                    self.sync_voter_ids(now);
                 }
             }
             Out::Failed(reason) => {
                 self.failed_voter = self.voter.take().map(|voter| voter.id());
-                self.take_role(now, VoterRole::Follower { leader: None });
-                self.outputs.push_back(Output::Note(Note::ControlFailed { reason }));
+                self.handle_role_change(now, VoterRole::Follower { leader: None });
+                self.outputs.push_back(Output::Diagnostic(NodeDiagnostic::VoterFailed { reason }));
             }
             // The node sees the outcome in the log, or asks again.
             Out::Rejected { .. } | Out::ChangeRejected(_) => {}
@@ -176,29 +181,30 @@ impl Node {
         while let Some(output) = self.replica.poll_output() {
             any = true;
             match output {
-                replica::Output::Applied(applied) => self.applied(now, &applied),
+                replica::Output::Applied(applied) => self.handle_applied(now, &applied),
                 replica::Output::Stopped(index, level) => {
-                    self.outputs.push_back(Output::Note(Note::LogStopped { index, level }));
+                    self.outputs
+                        .push_back(Output::Diagnostic(NodeDiagnostic::LogStopped { index, level }));
                 }
                 replica::Output::Replaced => {
                     self.pending_updates = PendingUpdates::all();
                 }
                 replica::Output::Send(to, message) => self.send(to, &Message::Log(message)),
-                replica::Output::Tell(to, message) => {
-                    if self.sessions.is_member(to) && !self.fleet().votes(to) {
+                replica::Output::SendIfFollower(to, message) => {
+                    if self.sessions.is_member(to) && !self.cluster().is_voter(to) {
                         self.send(to, &Message::Log(message));
                     }
                 }
                 replica::Output::Push(first, entries) => self.spread_entries(first, entries),
-                replica::Output::Keep(bytes) => {
-                    self.persist(Owner::Nobody, vec![(DiskKey::Fleet, Some(bytes))]);
+                replica::Output::Persist(bytes) => {
+                    self.persist(BatchOwner::Nobody, vec![(DiskKey::ClusterState, Some(bytes))]);
                 }
                 replica::Output::Fetched(index, bytes) => {
                     let input = match bytes {
                         Some(data) => consensus::Input::SnapshotFetched { index, data },
                         None => consensus::Input::SnapshotFailed { index },
                     };
-                    self.tell_voter(now, input);
+                    self.send_to_voter(now, input);
                 }
             }
         }
@@ -211,7 +217,7 @@ impl Node {
             any = true;
             match output {
                 agent::Output::Persist(batch) => {
-                    self.persist(Owner::Agent(batch.token), batch.writes);
+                    self.persist(BatchOwner::Agent(batch.token), batch.writes);
                 }
                 agent::Output::Service(instance, action) => {
                     self.outputs.push_back(Output::Service(instance, action));
@@ -226,34 +232,34 @@ impl Node {
                     self.outputs.push_back(Output::VisitSite(group, order))
                 }
                 agent::Output::Measure(gate) => self.outputs.push_back(Output::Measure(gate)),
-                agent::Output::Store(command) => self.command_store(now, command),
+                agent::Output::Store(command) => self.forward_store_command(now, command),
                 agent::Output::Want(want) => {
                     // An earlier request for the object may be based on another state, so it is dropped first.
                     self.swarm.handle(now, swarm::Input::Forget { object: want.object });
                     self.swarm.handle(now, swarm::Input::Want(want));
                 }
-                agent::Output::Unwant(release) => self.unwant(now, release),
+                agent::Output::Unwant(release) => self.cancel_fetch(now, release),
                 agent::Output::Publish(header) => {
                     self.gossip.handle(now, gossip::Input::Publish(header));
                 }
                 agent::Output::Propose(command) if self.awaits_announcement(&command) => {}
                 agent::Output::Propose(command) => self.propose(now, command),
-                agent::Output::Report(report) => self.report(now, report),
+                agent::Output::Report(report) => self.send_report(now, report),
             }
         }
         any
     }
 
-    fn unwant(&mut self, now: Instant, release: ReleaseId) {
+    fn cancel_fetch(&mut self, now: Instant, release: ReleaseId) {
         for part in [ReleasePart::Manifest, ReleasePart::Content] {
             let object = ObjectId { release, part };
             self.swarm.handle(now, swarm::Input::Forget { object });
         }
     }
 
-    fn report(&mut self, now: Instant, report: agent::report::Report) {
+    fn send_report(&mut self, now: Instant, report: agent::report::HealthReport) {
         match self.leader {
-            Some(leader) if leader == self.config.node => self.take_report(now, leader, report),
+            Some(leader) if leader == self.config.node => self.handle_report(now, leader, report),
             Some(leader) => self.send(leader, &Message::Report(report)),
             None => {}
         }
@@ -264,19 +270,19 @@ impl Node {
         while let Some(output) = self.coordinator.as_mut().and_then(Coordinator::poll_output) {
             any = true;
             match output {
-                coordinator::Output::Ask(round) => self.ask_everybody(now, round),
+                coordinator::Output::RequestReports(round) => self.request_reports(now, round),
                 coordinator::Output::Propose(command) => {
-                    let signed = self.sign(OWN, LogIndex::default(), command);
+                    let signed = self.sign(INTERNAL_REQUEST, LogIndex::default(), command);
                     self.append(now, signed, None);
                 }
-                coordinator::Output::Tell(holder, permit, group, update) => {
-                    self.tell_holder(now, holder, permit, (group, update));
+                coordinator::Output::SendTraffic(holder, permit, group, update) => {
+                    self.send_traffic_update(now, holder, permit, (group, update));
                 }
                 coordinator::Output::SharedFailure(node, group, is_shared) => {
-                    self.tell_failing(now, node, group, is_shared);
+                    self.send_shared_failure(now, node, group, is_shared);
                 }
-                coordinator::Output::Visit(node, group, word) => {
-                    self.tell_visitor(now, node, group, word);
+                coordinator::Output::Visit(node, group, visit_update) => {
+                    self.send_visit_update(now, node, group, visit_update);
                 }
                 coordinator::Output::Voters(step) => self.change_voters(now, step),
             }

@@ -10,50 +10,50 @@ use baton_base::id::{LogIndex, NodeId};
 use baton_base::time::Instant;
 use baton_mesh::consensus::CommittedEntry;
 use baton_mesh::membership::FULL_MESH_MAX;
-use baton_rollout::fleet::Applied;
-use baton_rollout::fleet::event::Event;
+use baton_rollout::cluster::AppliedEntry;
+use baton_rollout::cluster::event::ClusterEvent;
 
 /// Batching delay in a large mesh for entries that change only permits. Each batch costs every node a request to a neighbor and the
 /// check of a signature.
-const GATHER: Duration = Duration::from_millis(500);
+const BATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// Entries that the leader has applied and not yet sent to all followers.
 #[derive(Debug, Default)]
-pub(super) struct Push {
+pub(super) struct PushQueue {
     entries: Vec<Arc<CommittedEntry>>,
     /// Nodes affected by log entries that have not been announced yet.
-    concerned: BTreeSet<NodeId>,
+    affected: BTreeSet<NodeId>,
     /// Time at which the entries are sent to all followers.
     due: Option<Instant>,
 }
 
-impl Push {
+impl PushQueue {
     /// Adds an entry that was applied in a mesh of `members` nodes.
     pub(super) fn add(
         &mut self,
         now: Instant,
         entry: Arc<CommittedEntry>,
-        applied: &Applied,
+        applied: &AppliedEntry,
         members: usize,
     ) {
-        let mut of_few = members > FULL_MESH_MAX;
+        let mut affects_few = members > FULL_MESH_MAX;
         self.entries.push(entry);
-        self.concerned.extend(applied.origin.map(|(node, _)| node));
+        self.affected.extend(applied.origin.map(|(node, _)| node));
         for event in applied.outcome.iter().flatten() {
             match event {
-                Event::PermitChanged(_, node)
-                | Event::MaintenanceChanged(_, node)
-                | Event::RunChanged(node) => {
-                    self.concerned.insert(*node);
+                ClusterEvent::PermitChanged(_, node)
+                | ClusterEvent::MaintenanceChanged(_, node)
+                | ClusterEvent::RunChanged(node) => {
+                    self.affected.insert(*node);
                 }
-                Event::RosterChanged
-                | Event::VoterAllotted(..)
-                | Event::GroupChanged(_)
-                | Event::ReleaseRegistered
-                | Event::RolloutChanged(_) => of_few = false,
+                ClusterEvent::RosterChanged
+                | ClusterEvent::VoterAllotted(..)
+                | ClusterEvent::GroupChanged(_)
+                | ClusterEvent::ReleaseRegistered
+                | ClusterEvent::RolloutChanged(_) => affects_few = false,
             }
         }
-        let latest = if of_few { now.after(GATHER) } else { now };
+        let latest = if affects_few { now.after(BATCH_DELAY) } else { now };
         self.due = Some(self.due.map_or(latest, |due| due.min(latest)));
     }
 
@@ -64,16 +64,16 @@ impl Push {
 
     /// Returns the messages to send now. `applied` is the index of the last applied entry.
     pub(super) fn take(&mut self, now: Instant, applied: LogIndex) -> Vec<Output> {
-        let concerned = core::mem::take(&mut self.concerned);
+        let affected = core::mem::take(&mut self.affected);
         if self.due.is_none_or(|due| now < due) {
             // Send all pending entries, not just the new ones: such a node may lack the earlier ones too.
-            let told = concerned.into_iter().flat_map(|node| {
+            let messages = affected.into_iter().flat_map(|node| {
                 let frames = frames(&self.entries, applied);
                 frames.map(move |(first, entries)| {
-                    Output::Tell(node, LogMessage::Entries { first, entries })
+                    Output::SendIfFollower(node, LogMessage::Entries { first, entries })
                 })
             });
-            return told.collect();
+            return messages.collect();
         }
         self.due = None;
         let entries = core::mem::take(&mut self.entries);
@@ -81,7 +81,7 @@ impl Push {
     }
 
     /// Drops all pending entries, as after a change of leader.
-    pub(super) fn drop_all(&mut self) {
+    pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
 }
@@ -108,63 +108,68 @@ mod tests {
 
     const NOW: Instant = Instant::ZERO;
 
-    fn applied(index: u64, by: u8, outcome: Vec<Event>) -> Applied {
+    fn applied(index: u64, by: u8, outcome: Vec<ClusterEvent>) -> AppliedEntry {
         let origin = Some((NodeId([by; 32]), 0));
-        Applied { index: LogIndex(index), origin, outcome: Ok(outcome) }
+        AppliedEntry { index: LogIndex(index), origin, outcome: Ok(outcome) }
     }
 
     fn nothing() -> Arc<CommittedEntry> {
         Arc::new(CommittedEntry::Nothing)
     }
 
-    fn permit_of(node: u8) -> Event {
+    fn permit_of(node: u8) -> ClusterEvent {
         let id = PermitId { granted_at: LogIndex(1), ordinal: 0 };
-        Event::PermitChanged(id, NodeId([node; 32]))
+        ClusterEvent::PermitChanged(id, NodeId([node; 32]))
     }
 
     /// Returns the receiver (`None`: everybody), the first entry and the number of entries of each message.
-    fn told(push: &mut Push, now: Instant, applied: u64) -> Vec<(Option<u8>, u64, usize)> {
-        let said = |output| match output {
-            Output::Tell(node, LogMessage::Entries { first, entries }) => {
+    fn sent(push: &mut PushQueue, now: Instant, applied: u64) -> Vec<(Option<u8>, u64, usize)> {
+        let summarize = |output| match output {
+            Output::SendIfFollower(node, LogMessage::Entries { first, entries }) => {
                 (Some(node.0[0]), first.0, entries.len())
             }
             Output::Push(first, entries) => (None, first.0, entries.len()),
             other => panic!("{other:?}"),
         };
-        push.take(now, LogIndex(applied)).into_iter().map(said).collect()
+        push.take(now, LogIndex(applied)).into_iter().map(summarize).collect()
     }
 
     #[test]
-    fn in_a_large_mesh_a_permit_is_told_to_its_holder_at_once_and_to_the_rest_in_a_batch() {
-        let mut push = Push::default();
+    fn large_mesh_sends_a_permit_to_its_holder_at_once_and_batches_the_rest() {
+        let mut push = PushQueue::default();
         push.add(NOW, nothing(), &applied(7, 1, vec![permit_of(2)]), FULL_MESH_MAX + 1);
-        assert_eq!(told(&mut push, NOW, 7), [(Some(1), 7, 1), (Some(2), 7, 1)]);
-        let later = NOW.after(GATHER / 2);
+        assert_eq!(sent(&mut push, NOW, 7), [(Some(1), 7, 1), (Some(2), 7, 1)]);
+        let later = NOW.after(BATCH_DELAY / 2);
         push.add(later, nothing(), &applied(8, 3, vec![permit_of(3)]), FULL_MESH_MAX + 1);
-        assert_eq!(told(&mut push, later, 8), [(Some(3), 7, 2)], "it lacks what came before");
-        assert_eq!(told(&mut push, later, 8), []);
-        assert_eq!(push.due(), Some(NOW.after(GATHER)));
-        assert_eq!(told(&mut push, NOW.after(GATHER), 8), [(None, 7, 2)]);
-        assert_eq!((push.due(), told(&mut push, later, 8)), (None, vec![]));
+        assert_eq!(sent(&mut push, later, 8), [(Some(3), 7, 2)], "it lacks what came before");
+        assert_eq!(sent(&mut push, later, 8), []);
+        assert_eq!(push.due(), Some(NOW.after(BATCH_DELAY)));
+        assert_eq!(sent(&mut push, NOW.after(BATCH_DELAY), 8), [(None, 7, 2)]);
+        assert_eq!((push.due(), sent(&mut push, later, 8)), (None, vec![]));
     }
 
     #[test]
-    fn what_is_too_much_for_one_frame_is_told_in_several() {
+    fn entries_too_large_for_one_frame_are_split() {
         let large = Arc::new(CommittedEntry::Command(vec![0; COMMAND_BYTES_MAX]));
-        let told: Vec<_> = frames(&vec![large; 5], LogIndex(9))
+        let messages: Vec<_> = frames(&vec![large; 5], LogIndex(9))
             .map(|(first, entries)| (first.0, entries.len()))
             .collect();
-        assert_eq!(told, [(5, 2), (7, 2), (9, 1)]);
+        assert_eq!(messages, [(5, 2), (7, 2), (9, 1)]);
         assert_eq!(frames(&vec![nothing(); 300], LogIndex(300)).count(), 2);
     }
 
     #[test]
-    fn what_concerns_all_is_told_to_all_at_once() {
-        let mut push = Push::default();
+    fn entry_that_affects_all_nodes_is_pushed_at_once() {
+        let mut push = PushQueue::default();
         push.add(NOW, nothing(), &applied(7, 1, vec![permit_of(2)]), FULL_MESH_MAX + 1);
-        push.add(NOW, nothing(), &applied(8, 1, vec![Event::RosterChanged]), FULL_MESH_MAX + 1);
-        assert_eq!(told(&mut push, NOW, 8), [(None, 7, 2)]);
+        push.add(
+            NOW,
+            nothing(),
+            &applied(8, 1, vec![ClusterEvent::RosterChanged]),
+            FULL_MESH_MAX + 1,
+        );
+        assert_eq!(sent(&mut push, NOW, 8), [(None, 7, 2)]);
         push.add(NOW, nothing(), &applied(9, 1, vec![permit_of(2)]), FULL_MESH_MAX);
-        assert_eq!(told(&mut push, NOW, 9), [(None, 9, 1)]);
+        assert_eq!(sent(&mut push, NOW, 9), [(None, 9, 1)]);
     }
 }

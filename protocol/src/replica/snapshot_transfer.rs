@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{ANSWER_WITHIN, LogMessage, Output, Replica};
+use super::{LogMessage, Output, RESPONSE_TIMEOUT, Replica};
 use baton_base::id::{ChunkHash, LogIndex, NodeId};
 use baton_base::limits::SNAPSHOT_PIECE_BYTES;
 use baton_base::time::Instant;
@@ -11,7 +11,7 @@ use baton_base::time::Instant;
 const SNAPSHOT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Snapshot: its log index, the hash of its bytes, and the bytes.
-pub(super) type Offer = (LogIndex, ChunkHash, Arc<[u8]>);
+pub(super) type OfferedSnapshot = (LogIndex, ChunkHash, Arc<[u8]>);
 
 /// Snapshot that is being fetched.
 #[derive(Debug)]
@@ -28,9 +28,9 @@ pub(super) struct Download {
 
 impl Replica {
     /// Returns the state as a snapshot, which other nodes may fetch from now on.
-    pub fn snapshot(&mut self) -> Offer {
+    pub fn snapshot(&mut self) -> OfferedSnapshot {
         let (hash, bytes) = self.state.snapshot().clone();
-        let offer = (self.fleet().applied(), hash, bytes);
+        let offer = (self.cluster().applied(), hash, bytes);
         self.offered = Some(offer.clone());
         offer
     }
@@ -64,7 +64,7 @@ impl Replica {
         if length > SNAPSHOT_BYTES_MAX {
             return;
         }
-        let deadline = now.after(ANSWER_WITHIN * 5);
+        let deadline = now.after(RESPONSE_TIMEOUT * 5);
         let bytes = Vec::new();
         self.download =
             Some(Download { from, index, hash, length, bytes, for_consensus, deadline });
@@ -77,7 +77,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn take_piece(
+    pub(super) fn handle_piece(
         &mut self,
         now: Instant,
         from: NodeId,
@@ -95,7 +95,7 @@ impl Replica {
             return self.drop_download();
         }
         download.bytes.extend_from_slice(bytes);
-        download.deadline = now.after(ANSWER_WITHIN * 5);
+        download.deadline = now.after(RESPONSE_TIMEOUT * 5);
         let offset = download.bytes.len() as u64;
         if offset < download.length {
             let more = LogMessage::PullPiece { hash, offset };
@@ -106,11 +106,11 @@ impl Replica {
 
     fn finish_download(&mut self, now: Instant) {
         let Some(download) = self.download.take() else { return };
-        let good = blake3::hash(&download.bytes) == download.hash.0;
+        let is_intact = blake3::hash(&download.bytes) == download.hash.0;
         if download.for_consensus {
-            let bytes = good.then_some(download.bytes);
+            let bytes = is_intact.then_some(download.bytes);
             self.outputs.push_back(Output::Fetched(download.index, bytes));
-        } else if good {
+        } else if is_intact {
             self.install(now, download.index, &download.bytes);
             self.pull(now, download.from);
         }

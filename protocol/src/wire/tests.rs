@@ -20,11 +20,13 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::key::Signature;
 use baton_mesh::trust::takeover::SignedTakeover;
 use baton_release::portion::Portion;
-use baton_rollout::agent::balancer::{AgentLink, BalancerReading, BalancerStatus, Server, Traffic};
+use baton_rollout::agent::balancer::{
+    AgentCheckState, BackendServer, BalancerReading, BalancerStatus, InstanceTraffic,
+};
 use baton_rollout::agent::gates::{GateReading, GateResult};
-use baton_rollout::agent::report::{Condition, ServiceReport};
-use baton_rollout::fleet::gate::GatedStage;
-use baton_rollout::fleet::signed_command::SignedCommand;
+use baton_rollout::agent::report::{ServiceCondition, ServiceReport};
+use baton_rollout::cluster::gate::GatedStage;
+use baton_rollout::cluster::signed_command::SignedCommand;
 
 const RELEASE: ReleaseId = ReleaseId([7; 32]);
 
@@ -36,8 +38,8 @@ fn certificate() -> NodeCertificate {
     trust::founder_certificate(&SecretKey::from_seed([2; 32]), [9; 32], node())
 }
 
-fn memberships() -> Vec<(&'static str, Message)> {
-    let candidate = Candidate {
+fn membership_messages() -> Vec<(&'static str, Message)> {
+    let candidate = JoinCandidate {
         certificate: certificate(),
         name: "n1".parse().unwrap(),
         zone: Some("east".parse().unwrap()),
@@ -52,7 +54,7 @@ fn memberships() -> Vec<(&'static str, Message)> {
     ]
 }
 
-fn gossips() -> Vec<(&'static str, Message)> {
+fn gossip_messages() -> Vec<(&'static str, Message)> {
     let head = LogHead { index: LogIndex(300), term: Term(2), leader: Some(node()) };
     let header = SignedHeader { bytes: vec![1, 2, 3], signatures: Vec::new() };
     let all = [
@@ -65,7 +67,7 @@ fn gossips() -> Vec<(&'static str, Message)> {
     all.map(|(name, message)| (name, Message::Gossip(message))).into()
 }
 
-fn swarms() -> Vec<(&'static str, Message)> {
+fn swarm_messages() -> Vec<(&'static str, Message)> {
     let object = ObjectId { release: RELEASE, part: ReleasePart::Content };
     let mut some = Bitmap::empty(20);
     some.insert(9);
@@ -86,7 +88,7 @@ fn swarms() -> Vec<(&'static str, Message)> {
     all.map(|(name, message)| (name, Message::Swarm(message))).into()
 }
 
-fn logs() -> Vec<(&'static str, Message)> {
+fn log_messages() -> Vec<(&'static str, Message)> {
     let (hash, index) = (ChunkHash([6; 32]), LogIndex(300));
     let entries = vec![CommittedEntry::Command(vec![1, 2]), CommittedEntry::Nothing];
     let bytes = vec![1, 2, 3];
@@ -100,66 +102,75 @@ fn logs() -> Vec<(&'static str, Message)> {
     all.map(|(name, message)| (name, Message::Log(message))).into()
 }
 
-fn reports() -> Vec<(&'static str, Message)> {
+fn report_messages() -> Vec<(&'static str, Message)> {
     let web: GroupName = "web".parse().unwrap();
     let reason = || "no".to_owned();
     let conditions = [
-        ("report-available", Condition::Available),
-        ("report-absent", Condition::Absent),
-        ("report-unready", Condition::Unready { reason: reason() }),
-        ("report-moving", Condition::Moving { step: reason() }),
-        ("report-dead", Condition::Dead { reason: reason() }),
+        ("report-available", ServiceCondition::Available),
+        ("report-absent", ServiceCondition::Absent),
+        ("report-unready", ServiceCondition::Unready { reason: reason() }),
+        ("report-moving", ServiceCondition::Moving { step: reason() }),
+        ("report-dead", ServiceCondition::Dead { reason: reason() }),
     ];
-    let report = Report {
+    let report = HealthReport {
         round: Round { term: Term(2), number: 5 },
         incarnation: Incarnation(3),
         staged: BTreeSet::from([RELEASE]),
         fetching: [(RELEASE, 500)].into(),
         troubles: [(RELEASE, reason())].into(),
-        ..Report::default()
+        ..HealthReport::default()
     };
     let of = |condition| {
         let service = ServiceReport::new(Some(RELEASE), condition);
-        Message::Report(Report { services: [(web.clone(), service)].into(), ..report.clone() })
+        Message::Report(HealthReport {
+            services: [(web.clone(), service)].into(),
+            ..report.clone()
+        })
     };
     conditions.map(|(name, condition)| (name, of(condition))).into()
 }
 
-fn balancers() -> Vec<(&'static str, Message)> {
+fn balancer_messages() -> Vec<(&'static str, Message)> {
     let web: GroupName = "web".parse().unwrap();
-    let (state, agent) = ("UP".to_owned(), AgentLink::Missing);
-    let server = Server { sessions: 3, state, agent, ..Server::up() };
+    let (state, agent) = ("UP".to_owned(), AgentCheckState::Missing);
+    let server = BackendServer { sessions: 3, state, agent, ..BackendServer::up() };
     let seen = BalancerStatus::Seen([("n1".parse().unwrap(), server)].into());
     let torn = BalancerStatus::Unreadable { reason: "no".to_owned() };
-    let look = |status| BalancerReading { round: Round { term: Term(2), number: 4 }, status };
-    let report = Report {
-        balancers: [(web.clone(), look(seen)), ("api".parse().unwrap(), look(torn))].into(),
-        ..Report::default()
+    let reading_with =
+        |status| BalancerReading { round: Round { term: Term(2), number: 4 }, status };
+    let report = HealthReport {
+        balancers: [
+            (web.clone(), reading_with(seen)),
+            ("api".parse().unwrap(), reading_with(torn)),
+        ]
+        .into(),
+        ..HealthReport::default()
     };
-    let word = |traffic| TrafficUpdate {
+    let update = |traffic| TrafficUpdate {
         traffic,
         round: Round { term: Term(2), number: 5 },
-        agent: AgentLink::Unreachable,
+        agent: AgentCheckState::Unreachable,
     };
     let permit = PermitId { granted_at: LogIndex(9), ordinal: 1 };
-    let said = |traffic| Message::Balancers(Some(permit), web.clone(), word([traffic; 2]));
+    let message_with =
+        |traffic| Message::Balancers(Some(permit), web.clone(), update([traffic; 2]));
     vec![
         ("report-balancers", Message::Report(report)),
-        ("balancers-unknown", said(Traffic::Unknown)),
-        ("balancers-everywhere", said(Traffic::Everywhere)),
-        ("balancers-somewhere", said(Traffic::Somewhere)),
-        ("balancers-nowhere", said(Traffic::Nowhere { sessions: 3, waiting: 0 })),
+        ("balancers-unknown", message_with(InstanceTraffic::Unknown)),
+        ("balancers-everywhere", message_with(InstanceTraffic::Everywhere)),
+        ("balancers-somewhere", message_with(InstanceTraffic::Somewhere)),
+        ("balancers-nowhere", message_with(InstanceTraffic::Nowhere { sessions: 3, waiting: 0 })),
     ]
 }
 
-fn gates() -> Vec<(&'static str, Message)> {
+fn gate_messages() -> Vec<(&'static str, Message)> {
     let round = Round { term: Term(2), number: 4 };
     let of = |result| {
         let stage = GatedStage { rollout: RolloutId(LogIndex(7)), stage: 1, resumed: 2 };
         let reading = GateReading { stage, last: Some((round, result)) };
         let readings = [("web".parse().unwrap(), reading)].into();
         let gates = [("errors".parse().unwrap(), readings)].into();
-        Message::Report(Report { gates, ..Report::default() })
+        Message::Report(HealthReport { gates, ..HealthReport::default() })
     };
     let found = || "0.5".to_owned();
     vec![
@@ -169,7 +180,7 @@ fn gates() -> Vec<(&'static str, Message)> {
     ]
 }
 
-fn leaders() -> Vec<(&'static str, Message)> {
+fn leader_messages() -> Vec<(&'static str, Message)> {
     let (bytes, by_node) = (vec![1, 2], Signature(vec![3]));
     let signed = SignedCommand { bytes, by_node, by_operator: None };
     let batch = SignedBatch { by: NodeId([1; 32]), bytes: vec![1], signature: Signature(vec![7]) };
@@ -197,16 +208,24 @@ fn leaders() -> Vec<(&'static str, Message)> {
 }
 
 #[test]
-fn what_nodes_say_keeps_its_form() {
-    let all =
-        [memberships(), gossips(), swarms(), logs(), reports(), balancers(), gates(), leaders()];
+fn wire_encoding_matches_the_golden_file() {
+    let all = [
+        membership_messages(),
+        gossip_messages(),
+        swarm_messages(),
+        log_messages(),
+        report_messages(),
+        balancer_messages(),
+        gate_messages(),
+        leader_messages(),
+    ];
     let all: Vec<_> = all.into_iter().flatten().collect();
     for (name, message) in &all {
         assert_eq!(codec::decode(&codec::encode(message)).as_ref(), Ok(message), "{name}");
     }
     let encoded: Vec<_> =
         all.iter().map(|(name, message)| (*name, codec::encode(message))).collect();
-    crate::golden::holds("wire.txt", include_str!("../../golden/wire.txt"), &encoded);
+    crate::golden::assert_matches("wire.txt", include_str!("../../golden/wire.txt"), &encoded);
 }
 
 /// The tests of `consensus` and `fleet` write these frames without knowing [`Message`].

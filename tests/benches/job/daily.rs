@@ -7,7 +7,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use baton_spec::service::{self, Recipe};
+use baton_spec::service::{self, BuildRecipe};
 use baton_tests::lab::laptop::{LAPTOP, PROJECT};
 use baton_tests::lab::{Lab, Server};
 use baton_tests::mesh::wait;
@@ -152,7 +152,8 @@ impl Project {
     /// Gives the login on `web1` the runtime and the commands of the build. Returns the line that uses them.
     fn prepare_rsync(&self, lab: &Lab) -> String {
         let file = service::parse(&lab[LAPTOP].typed("cat baton.toml").stdout).unwrap();
-        let Recipe::Command { install: Some(install), command, .. } = file.build.unwrap().recipe
+        let BuildRecipe::Command { install: Some(install), command, .. } =
+            file.build.unwrap().recipe
         else {
             panic!("the proposal has no step for the dependencies")
         };

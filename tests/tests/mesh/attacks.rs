@@ -19,9 +19,9 @@ use baton_protocol::wire::Message;
 use baton_release::header::Header;
 use baton_release::header::ReadHeader as _;
 use baton_release::header::SignHeader as _;
-use baton_rollout::fleet::command::{Candidate, Command};
-use baton_rollout::fleet::policy::PolicyChange;
-use baton_rollout::fleet::signed_command::{Author, SignedCommand, Statement};
+use baton_rollout::cluster::command::{ClusterCommand, JoinCandidate};
+use baton_rollout::cluster::policy::PolicyChange;
+use baton_rollout::cluster::signed_command::{CommandAuthor, CommandEnvelope, SignedCommand};
 use baton_tests::mesh::{Mesh, PATIENCE, wait};
 use tokio::runtime::Runtime;
 
@@ -79,10 +79,10 @@ fn header(version: &str, sequence: u64) -> Header {
     }
 }
 
-fn set_soak(seconds: u64) -> Command {
+fn set_soak(seconds: u64) -> ClusterCommand {
     let change =
         PolicyChange { soak: Some(Duration::from_secs(seconds)), ..PolicyChange::default() };
-    Command::SetGroup { group: "web".parse().unwrap(), change, person: String::new() }
+    ClusterCommand::SetGroup { group: "web".parse().unwrap(), change, person: String::new() }
 }
 
 fn soak(mesh: &Mesh) -> u64 {
@@ -127,7 +127,7 @@ impl<'a> Intruder<'a> {
             (self.certificate(token), format!("x{}", self.number).parse().unwrap());
         self.send(&Message::Proof(certificate.clone()));
         let (addresses, incarnation) = (Vec::new(), Incarnation(1));
-        self.send(&Message::Apply(Candidate {
+        self.send(&Message::Apply(JoinCandidate {
             certificate,
             name,
             zone: None,
@@ -164,9 +164,12 @@ impl<'a> Intruder<'a> {
         self.receive(|message| matches!(message, Message::QueryAnswer(..))).is_some()
     }
 
-    fn sign(&self, operator: Option<&Signer>, command: Command) -> SignedCommand {
-        let author =
-            Author { mesh: MeshId(root(self.mesh).public()), key: &key(self.number), operator };
+    fn sign(&self, operator: Option<&Signer>, command: ClusterCommand) -> SignedCommand {
+        let author = CommandAuthor {
+            mesh: MeshId(root(self.mesh).public()),
+            key: &key(self.number),
+            operator,
+        };
         SignedCommand::sign(author, 1, LogIndex(1), command)
     }
 
@@ -248,8 +251,8 @@ fn a_member_cannot_pose_as_another_one() {
         NodeId(keys::load(mesh.data_dir(FOLLOWER), KeyFile::Node).unwrap().unwrap().public());
     let mut intruder = Intruder::member(&mesh, LEADER);
     let (group, incarnation, person) = ("web".parse().unwrap(), Incarnation(1), String::new());
-    let mut forged = intruder.sign(None, Command::LeaveGroup { group, incarnation, person });
-    forged.bytes = codec::encode(&Statement { by: other, ..forged.statement().unwrap() });
+    let mut forged = intruder.sign(None, ClusterCommand::LeaveGroup { group, incarnation, person });
+    forged.bytes = codec::encode(&CommandEnvelope { by: other, ..forged.statement().unwrap() });
     intruder.propose(forged);
     let audit = mesh.cli(LEADER, &["audit"]).code(0).stdout;
     assert!(!audit.contains("leave group"), "{audit}");
@@ -284,7 +287,7 @@ fn no_unsigned_foreign_revoked_expired_or_older_release_is_rolled_out() {
         (good, 0),
     ] {
         let version = header.header().unwrap().version.to_string();
-        intruder.propose(intruder.sign(None, Command::Register { header }));
+        intruder.propose(intruder.sign(None, ClusterCommand::Register { header }));
         let deployed = mesh.cli(LEADER, &["deploy", &version, "-g", "web", "--no-wait"]);
         assert_eq!(deployed.code, code, "{version}: {deployed:?}");
     }

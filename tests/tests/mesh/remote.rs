@@ -9,9 +9,9 @@ use baton_base::codec;
 use baton_base::id::{Generation, LogIndex, NodeId, ReleaseId};
 use baton_mesh::trust::credential::Signer;
 use baton_node::server::remote;
-use baton_rollout::fleet::command::{Command as LogCommand, Direction, NewRollout};
-use baton_rollout::fleet::output_pass::OutputPass;
-use baton_rollout::fleet::signed_command::{OutsideOrder, Statement};
+use baton_rollout::cluster::command::{ClusterCommand as LogCommand, NewRollout, RolloutDirection};
+use baton_rollout::cluster::log_access::LogAccessPass;
+use baton_rollout::cluster::signed_command::{CommandEnvelope, ExternallySignedCommand};
 use baton_tests::mesh::{Mesh, wait};
 use baton_tests::ports::free_port;
 use baton_tests::programs::{Ended, baton, run};
@@ -222,8 +222,8 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     let order = |command| {
         let mesh = thief.signer.credential().mesh;
         let (request, after) = (1 << 63, LogIndex(1));
-        let statement = codec::encode(&Statement { mesh, by, request, after, command });
-        serde_json::to_vec(&OutsideOrder::sign(&thief.signer, statement)).unwrap()
+        let statement = codec::encode(&CommandEnvelope { mesh, by, request, after, command });
+        serde_json::to_vec(&ExternallySignedCommand::sign(&thief.signer, statement)).unwrap()
     };
     let registered = mesh.json(1, "releases").unwrap();
     let web: ReleaseId = registered[0]["id"].as_str().unwrap().parse().unwrap();
@@ -232,7 +232,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
         group,
         release: web,
         expected,
-        direction: Direction::Forward,
+        direction: RolloutDirection::Forward,
         person: String::new(),
         skips_guard: false,
         allow_downtime: false,
@@ -244,7 +244,7 @@ fn a_stolen_key_deploys_its_service_to_its_group_and_does_nothing_else() {
     ];
     let to_db = serde_json::to_vec(&json!({"group": "db", "release": "v1", "person": ""})).unwrap();
     let abort = br#"{"order": "abort", "person": ""}"#;
-    let pass = OutputPass::sign(&thief.signer, by, &"db".parse().unwrap());
+    let pass = LogAccessPass::sign(&thief.signer, by, &"db".parse().unwrap());
     let lines = serde_json::to_vec(&json!({"query": {}, "pass": pass})).unwrap();
     for call in remote::calls() {
         let bodies: Vec<&[u8]> = match call.path {

@@ -5,7 +5,7 @@ use crate::files;
 const SETTINGS: &str = include_str!("../../../.config/nextest.toml");
 
 const PROGRAMS: [&str; 5] = [
-    "protocol/rollout/src/coordinator/errors/tests/",
+    "protocol/rollout/src/coordinator/request_errors/tests/",
     "tests/tests/",
     "tests/broken/tests/",
     "node/tests/",

@@ -11,10 +11,10 @@ use baton_api::view::{GroupView, Status};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
 use baton_base::level::Level;
-use baton_rollout::fleet::document::Document;
-use baton_rollout::fleet::document::preview::Preview;
-use baton_rollout::fleet::document::values::Spelled as _;
-use baton_rollout::fleet::policy::PolicyChange;
+use baton_rollout::cluster::document::GroupDocument;
+use baton_rollout::cluster::document::preview::ChangePreview;
+use baton_rollout::cluster::document::values::ConfigValue as _;
+use baton_rollout::cluster::policy::PolicyChange;
 
 use super::options::Options;
 use super::order::Applied;
@@ -45,7 +45,7 @@ pub enum Source {
     /// `group set`, with its policy and the paths that leave `persist`.
     Set(Box<PolicyChange>, BTreeSet<String>),
     /// `group apply`.
-    File(Box<Document>),
+    File(Box<GroupDocument>),
 }
 
 /// Change that a person asks for.
@@ -60,10 +60,10 @@ pub struct Change {
 
 /// Change beside the present document.
 pub struct Proposal {
-    pub before: Document,
-    pub after: Document,
+    pub before: GroupDocument,
+    pub after: GroupDocument,
     pub generation: u64,
-    pub preview: Preview,
+    pub preview: ChangePreview,
 }
 
 impl Change {
@@ -76,12 +76,12 @@ impl Change {
     }
 
     /// Returns the document that is to replace this one.
-    pub fn applied_to(&self, before: &Document) -> Result<Document, Failed> {
-        let mut after = Document { generation: None, ..before.clone() };
+    pub fn applied_to(&self, before: &GroupDocument) -> Result<GroupDocument, Failed> {
+        let mut after = GroupDocument { generation: None, ..before.clone() };
         match &self.source {
             Source::Create => {}
             Source::Set(policy, unkept) => {
-                after.policy = after.policy.after(policy);
+                after.policy = after.policy.with_change(policy);
                 after.persist.retain(|path| !unkept.contains(path));
             }
             Source::File(document) => after.clone_from(document),
@@ -132,7 +132,7 @@ impl Change {
                     "the servers have an older baton, which cannot make this change: baton upgrade",
                 ));
             }
-            false => Preview::default(),
+            false => ChangePreview::default(),
         };
         Ok(Proposal { before, after, generation, preview })
     }
@@ -198,9 +198,9 @@ impl Change {
 fn of_older_baton(group: &GroupName, view: Option<&GroupView>) -> DocumentView {
     let settings = view.map(|view| view.settings.clone()).unwrap_or_default();
     let names = |all: &BTreeSet<String>| {
-        all.iter().filter_map(|name| NodeName::read(name).ok()).collect_set()
+        all.iter().filter_map(|name| NodeName::parse_value(name).ok()).collect_set()
     };
-    let mut document = Document {
+    let mut document = GroupDocument {
         servers: names(&settings.servers),
         balancers: names(&settings.balancers),
         builder: settings.builder.and_then(|name| name.parse().ok()),
@@ -209,17 +209,17 @@ fn of_older_baton(group: &GroupName, view: Option<&GroupView>) -> DocumentView {
         second_port: settings.second_port,
         domains: settings.domains.names,
         own_certificate: settings.domains.has_own_certificate,
-        ..Document::new(group)
+        ..GroupDocument::new(group)
     };
-    document.set_outer_balancer(settings.behind);
+    document.set_external_balancer(settings.behind);
     DocumentView { exists: view.is_some(), generation: 0, document }
 }
 
 /// Refuses a front that the log would take, as the API builds one in several steps, but that a command cannot finish.
 pub fn check_front(
     view: Option<&GroupView>,
-    before: &Document,
-    after: &Document,
+    before: &GroupDocument,
+    after: &GroupDocument,
 ) -> Result<(), Failed> {
     let (group, refuse) = (&after.name, |why: String| Err(Failed::refused(why)));
     if !after.behind.is_empty() && !after.balancers.is_empty() {
@@ -275,7 +275,7 @@ pub fn check_front(
     {
         let (named, domains) = (
             if unnamed.is_empty() { "SERVER" } else { &unnamed },
-            after.served_domains().in_words().replace(' ', ""),
+            after.served_domains().describe().replace(' ', ""),
         );
         return refuse(format!(
             "a domain needs each balancer of {group} by its name: baton group create {group} --balancer {named} --domain {domains}"

@@ -2,8 +2,8 @@
 
 use baton_api::exit::Failed;
 use baton_base::id::NodeName;
-use baton_rollout::fleet::document::preview::{Preview, Removal};
-use baton_rollout::fleet::settings::lines::Lines;
+use baton_rollout::cluster::document::preview::{ChangePreview, RemovedItem};
+use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 
 use super::change::{Change, Proposal};
 use crate::options::document::outdated_file;
@@ -15,7 +15,7 @@ pub fn listed<'a>(names: impl IntoIterator<Item = &'a NodeName>) -> String {
 }
 
 /// Returns whether the document differs, or an earlier change has not reached all servers.
-pub fn has_work(preview: &Preview) -> bool {
+pub fn has_work(preview: &ChangePreview) -> bool {
     preview.creates
         || !preview.differences.is_empty()
         || !preview.restarts.is_empty()
@@ -33,12 +33,12 @@ impl Proposal {
         };
         let mut lines = vec![format!("{group} {verb}")];
         lines.extend(preview.differences.iter().map(|change| format!("  {change}")));
-        lines.extend(preview.removals.iter().map(Removal::to_string));
+        lines.extend(preview.removals.iter().map(RemovedItem::to_string));
         lines.extend(
             preview
                 .leaves
                 .difference(&before.servers)
-                .map(|name| Removal::Server(name.clone()).to_string()),
+                .map(|name| RemovedItem::Server(name.clone()).to_string()),
         );
         lines.extend(preview.data.iter().map(|(server, places)| format!("users lose what only {server} has in {}. It stays on that disk, and baton copies none of it", places.join(", "))));
         if !preview.restarts.is_empty() {
@@ -69,11 +69,12 @@ impl Change {
     pub fn agreement(
         &mut self,
         proposal: &Proposal,
-        lines: Option<&Lines>,
+        lines: Option<&ConfigSnippets>,
     ) -> Result<Agreement, Failed> {
         let (preview, given) = (&proposal.preview, &self.approval.consent.given);
-        let is_unnamed =
-            |removal: &Removal| !matches!(removal, Removal::Domain(_) | Removal::Path(_));
+        let is_unnamed = |removal: &RemovedItem| {
+            !matches!(removal, RemovedItem::Domain(_) | RemovedItem::Path(_))
+        };
         let asks = if self.is_file() {
             has_work(preview)
         } else {

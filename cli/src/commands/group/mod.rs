@@ -20,7 +20,7 @@ mod turns;
 
 use baton_api::exit::{Exit, Outcome};
 use baton_base::id::GroupName;
-use baton_rollout::fleet::suspension::SuspensionKind;
+use baton_rollout::cluster::suspension::SuspensionKind;
 
 use crate::options::shared::Shared;
 use crate::terminal::output;

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use baton_api::exit::Failed;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
-use baton_rollout::behind::Network;
-use baton_rollout::fleet::document::Document;
-use baton_rollout::fleet::document::values::{Size, Spelled, Time, kept_path};
-use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::cluster::document::GroupDocument;
+use baton_rollout::cluster::document::values::{
+    ByteSize, ConfigDuration, ConfigValue, normalize_persist_path,
+};
+use baton_rollout::cluster::settings::definition::GroupKind;
+use baton_rollout::external_balancer::IpNetwork;
 
 use super::builder::NONE;
 use crate::options::behind::BehindOptions;
@@ -58,22 +60,22 @@ pub struct Options {
     #[command(flatten)]
     pub outer: BehindOptions,
     /// How long nginx waits for the service during a request, or none for the default of 1h.
-    #[arg(long, value_name = "TIME", value_parser = or_none::<Time>)]
-    request_timeout: Option<OrNone<Time>>,
+    #[arg(long, value_name = "TIME", value_parser = or_none::<ConfigDuration>)]
+    request_timeout: Option<OrNone<ConfigDuration>>,
     /// Size of the largest upload, such as 500MB, or none for the default of 100MB.
-    #[arg(long, value_name = "SIZE", value_parser = or_none::<Size>)]
-    max_upload: Option<OrNone<Size>>,
+    #[arg(long, value_name = "SIZE", value_parser = or_none::<ByteSize>)]
+    max_upload: Option<OrNone<ByteSize>>,
     /// Networks of a CDN whose X-Forwarded-For names the client, separated by commas, or none. They replace the earlier ones.
-    #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = or_none::<Network>)]
-    cdn: Vec<OrNone<Network>>,
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = or_none::<IpNetwork>)]
+    cdn: Vec<OrNone<IpNetwork>>,
 }
 
 /// Value of an option; `None` for the word none.
 #[derive(Clone, Debug)]
 struct OrNone<T>(Option<T>);
 
-fn or_none<T: Spelled>(text: &str) -> Result<OrNone<T>, String> {
-    T::read_or_none(text).map(OrNone)
+fn or_none<T: ConfigValue>(text: &str) -> Result<OrNone<T>, String> {
+    T::parse_or_none(text).map(OrNone)
 }
 
 fn values<T: Clone + Ord>(given: &[OrNone<T>]) -> BTreeSet<T> {
@@ -135,7 +137,7 @@ impl Options {
         self.vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect_map()
     }
 
-    pub fn edit(&self, document: &mut Document, merge: Merge) -> Result<(), Failed> {
+    pub fn edit(&self, document: &mut GroupDocument, merge: Merge) -> Result<(), Failed> {
         document.servers.retain(|_| merge == Merge::Add || self.servers.is_empty());
         document.servers.extend(self.servers.iter().cloned());
         document.balancers.retain(|_| merge == Merge::Add || self.balancers.is_empty());
@@ -145,15 +147,15 @@ impl Options {
                 (builder != NONE).then(|| builder.parse()).transpose().map_err(Failed::refused)?;
         }
         (document.kind, document.port) = (self.kind.or(document.kind), self.port.or(document.port));
-        let behind = self.outer.applied_to(document.outer_balancer().as_ref())?;
+        let behind = self.outer.applied_to(document.external_balancer().as_ref())?;
         if behind.is_some() && document.behind.is_empty() {
             document.second_port =
                 document.second_port.or(document.port.and_then(|port| port.checked_add(1)));
         }
-        document.set_outer_balancer(behind);
+        document.set_external_balancer(behind);
         document.second_port =
             self.second_port.as_ref().map_or(document.second_port, |port| port.0);
-        document.persist.extend(self.persist.iter().map(|path| kept_path(path)));
+        document.persist.extend(self.persist.iter().map(|path| normalize_persist_path(path)));
         document.separate_files = self.separate_files.unwrap_or(document.separate_files);
         document
             .disposable

@@ -11,9 +11,9 @@ use baton_api::settings::{DefinitionRequest, SettingsRequest, SettingsView};
 use baton_api::view::ServiceState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
-use baton_rollout::fleet::document::Document;
-use baton_rollout::fleet::policy::PolicyChange;
-use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::cluster::document::GroupDocument;
+use baton_rollout::cluster::policy::PolicyChange;
+use baton_rollout::cluster::settings::definition::GroupKind;
 use tokio::time::sleep;
 
 use super::change::{Change, Proposal, Source, check_front};
@@ -73,8 +73,9 @@ impl Change {
         if options.forgets_balancers() {
             client.forget_balancers(group, &ByPerson { person: person() }).await?;
         }
-        let layout =
-            |document: &Document| (document.port, document.second_port, document.persist.clone());
+        let layout = |document: &GroupDocument| {
+            (document.port, document.second_port, document.persist.clone())
+        };
         let is_reloaded = !preview.creates && layout(before) != layout(after);
         if is_reloaded {
             sleep(RELOADED_AFTER).await;
@@ -169,8 +170,8 @@ impl Change {
     async fn replace(
         &self,
         shared: &Shared,
-        before: Document,
-        after: Document,
+        before: GroupDocument,
+        after: GroupDocument,
         generation: u64,
     ) -> Result<Proposal, Failed> {
         let (client, group) = (shared.client(), &self.group);
@@ -231,8 +232,9 @@ impl Change {
                 |name| format!("{name} builds for {group}"),
             ));
         }
-        if let Some(behind) = after.outer_balancer().filter(|_| {
-            self.options.outer.are_given() || before.outer_balancer() != after.outer_balancer()
+        if let Some(behind) = after.external_balancer().filter(|_| {
+            self.options.outer.are_given()
+                || before.external_balancer() != after.external_balancer()
         }) {
             let when = if is_in_service && before.behind.is_empty() {
                 "before the next deployment, which closes the present port"

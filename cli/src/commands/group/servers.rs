@@ -10,10 +10,10 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
 use baton_base::level::Level;
 use baton_provision::preparation::{Blueprint, Role};
-use baton_rollout::fleet::document::Document;
-use baton_rollout::fleet::document::preview::Removal;
-use baton_rollout::fleet::settings::definition::GroupKind;
-use baton_rollout::fleet::settings::lines::Lines;
+use baton_rollout::cluster::document::GroupDocument;
+use baton_rollout::cluster::document::preview::RemovedItem;
+use baton_rollout::cluster::settings::definition::GroupKind;
+use baton_rollout::cluster::settings::snippets::ConfigSnippets;
 
 use super::builder;
 use super::change::{Change, Proposal, Source};
@@ -32,7 +32,7 @@ use crate::terminal::output::tell_line;
 pub struct Prepared {
     proposal: Proposal,
     /// Lines that the mesh is to store.
-    pub lines: Option<Lines>,
+    pub lines: Option<ConfigSnippets>,
 }
 
 impl Prepared {
@@ -129,7 +129,7 @@ impl Change {
             takes_domains: preview
                 .removals
                 .iter()
-                .any(|removal| matches!(removal, Removal::TakenDomain(..))),
+                .any(|removal| matches!(removal, RemovedItem::TakenDomain(..))),
             ..Blueprint::default()
         };
         let source = LineSource { shared, mesh, status: &status, group };
@@ -254,7 +254,7 @@ impl Change {
         Proposal { before, after, .. }: &Proposal,
         status: &Status,
     ) -> Result<(), Failed> {
-        let site = |it: &Document| (it.domains.clone(), it.port, it.kind);
+        let site = |it: &GroupDocument| (it.domains.clone(), it.port, it.kind);
         let is_meant = matches!(self.source, Source::Create) && site(before) != site(after);
         let (Some(service), group) = (relay::project_service().filter(|_| is_meant), &self.group)
         else {

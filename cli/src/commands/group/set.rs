@@ -10,11 +10,11 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, ServiceName};
 use baton_base::time::UnixTime;
 use baton_files::time_zone;
-use baton_rollout::fleet::absence::ABSENT_AFTER_MIN;
-use baton_rollout::fleet::document::values::kept_path;
-use baton_rollout::fleet::freeze::FreezeWindow;
-use baton_rollout::fleet::policy::{Cap, OnFailure, PolicyChange, Strategy};
-use baton_rollout::fleet::zones::Zones;
+use baton_rollout::cluster::absence::ABSENT_AFTER_MIN;
+use baton_rollout::cluster::document::values::normalize_persist_path;
+use baton_rollout::cluster::freeze::FreezeWindow;
+use baton_rollout::cluster::policy::{Cap, OnFailure, PolicyChange, RolloutStrategy};
+use baton_rollout::cluster::zones::ZonePolicy;
 use baton_spec::time_zone::TimeZone;
 use clap::builder::{BoolishValueParser, PossibleValue};
 
@@ -71,8 +71,8 @@ pub struct SetArguments {
     min_healthy: Option<Duration>,
     /// Way to the users: server by server (rolling), by shares of the users (canary), or all at once (blue-green,
     /// with --second-port).
-    #[arg(long, ignore_case = true, value_parser = named::<Strategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]), help_heading = "Strategy")]
-    strategy: Option<Strategy>,
+    #[arg(long, ignore_case = true, value_parser = named::<RolloutStrategy>(["rolling".into(), "canary".into(), PossibleValue::new("blue-green").alias("blue_green")]), help_heading = "Strategy")]
+    strategy: Option<RolloutStrategy>,
     /// Stages of a rollout, as growing percentages: 5,25,100.
     #[arg(long, value_delimiter = ',', value_parser = parse_percent, help_heading = "Strategy")]
     stages: Option<Vec<Option<Percent>>>,
@@ -99,8 +99,8 @@ pub struct SetArguments {
     #[arg(long, value_parser = parse_absent_after, help_heading = "Pace of a rollout")]
     absent_after: Option<Duration>,
     /// Regard for the `zone` of the servers: keep one server of each zone in service, also go one-by-one through the zones, or ignore them [default: keep].
-    #[arg(long, ignore_case = true, value_parser = named::<Zones>(["keep", "one-by-one", "ignore"]), value_name = "RULE", help_heading = "Pace of a rollout")]
-    zones: Option<Zones>,
+    #[arg(long, ignore_case = true, value_parser = named::<ZonePolicy>(["keep", "one-by-one", "ignore"]), value_name = "RULE", help_heading = "Pace of a rollout")]
+    zones: Option<ZonePolicy>,
     /// Times at which the group takes no new release, separated by commas, or none: "18:00..08:00", "Fri 15:00..Mon 08:00"
     /// or "2030-12-24 00:00..2031-01-02 08:00". They replace the earlier ones.
     #[arg(long, value_delimiter = ',', value_name = "WINDOWS", help_heading = "Times")]
@@ -181,7 +181,8 @@ pub async fn run(shared: &Shared, arguments: SetArguments) -> Outcome {
     };
     let mut vars = arguments.options.vars();
     vars.extend(arguments.unset_vars.into_iter().map(|name| (name, None)));
-    let unkept = arguments.unset_persist.iter().map(|path| kept_path(path)).collect_set();
+    let unkept =
+        arguments.unset_persist.iter().map(|path| normalize_persist_path(path)).collect_set();
     let source = Source::Set(Box::new(policy.clone()), unkept.clone());
     let change = Change::new(group, source, arguments.options, arguments.approval);
     let report = async |change: &Change, Applied { proposal, lines, served, .. }| {
@@ -278,7 +279,7 @@ async fn tell_policy(
             format!("{}: a service counts as available after {time:?} of readiness", group)
         });
     }
-    if policy.strategy == Some(Strategy::Canary)
+    if policy.strategy == Some(RolloutStrategy::Canary)
         && view_of(shared, group).await?.settings.behind.is_none()
     {
         let apply = format!("baton lb haproxy -g {} --apply /etc/haproxy/haproxy.cfg", group);

@@ -4,7 +4,7 @@ use baton_api::exit::{Exit, Outcome};
 use baton_api::settings::Effects;
 use baton_api::view::GroupView;
 use baton_base::id::GroupName;
-use baton_rollout::fleet::document::Document;
+use baton_rollout::cluster::document::GroupDocument;
 use baton_service::directory::persist;
 
 use crate::options::group::GroupOption;
@@ -18,7 +18,7 @@ struct Shown {
     #[serde(flatten)]
     view: GroupView,
     effects: Effects,
-    document: Document,
+    document: GroupDocument,
 }
 
 pub async fn run(shared: &Shared, group: Option<GroupName>) -> Outcome {

@@ -8,7 +8,7 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::SuspensionRequest;
 use baton_api::view::Lag;
 use baton_base::id::GroupName;
-use baton_rollout::fleet::suspension::SuspensionKind;
+use baton_rollout::cluster::suspension::SuspensionKind;
 use serde_json::json;
 
 use crate::options::group::GroupArgument;

@@ -11,8 +11,8 @@ use baton_api::view::RolloutState;
 use baton_base::id::{GroupName, NodeName};
 use baton_deploy::plan::planned;
 use baton_deploy::wait::wait_silently;
-use baton_rollout::fleet::command::Order;
-use baton_rollout::fleet::document::preview::Preview;
+use baton_rollout::cluster::command::RolloutOperation;
+use baton_rollout::cluster::document::preview::ChangePreview;
 use tokio::time::sleep;
 
 use super::change::Proposal;
@@ -129,7 +129,7 @@ fn unfinished(group: &GroupName, why: &str) -> Failed {
 }
 
 /// Returns what the present document still asks of the servers.
-async fn work_left(shared: &Shared, group: &GroupName) -> Result<Preview, Failed> {
+async fn work_left(shared: &Shared, group: &GroupName) -> Result<ChangePreview, Failed> {
     let DocumentView { document, generation, .. } = shared.client().document(group).await?;
     shared.client().replace_document(group, &DocumentRequest::preview(document, generation)).await
 }
@@ -139,7 +139,7 @@ async fn adjusted(
     shared: &Shared,
     group: &GroupName,
     silent: &BTreeSet<NodeName>,
-) -> Result<Preview, Failed> {
+) -> Result<ChangePreview, Failed> {
     let (began, mut is_told) = (Instant::now(), false);
     loop {
         let is_late = began.elapsed() > ADJUSTED_WITHIN;
@@ -184,7 +184,7 @@ async fn finish_rollout(
     if is_corrected && rollout.restart && rollout.phase == RolloutState::Paused {
         shared
             .client()
-            .steer(group, &OrderRequest { order: Order::Resume, person: person() })
+            .steer(group, &OrderRequest { order: RolloutOperation::Resume, person: person() })
             .await?;
     }
     let began = Instant::now();

@@ -14,7 +14,7 @@ use baton_base::id::GroupName;
 use baton_base::text;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_provision::preparation::apt;
-use baton_rollout::fleet::maintenance::WorkState;
+use baton_rollout::cluster::maintenance::WorkState;
 use baton_service::adopted::changes;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};

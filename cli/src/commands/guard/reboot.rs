@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use baton_api::exit::{Exit, Failed};
 use baton_base::id::MaintenanceId;
-use baton_rollout::fleet::maintenance::WorkState;
+use baton_rollout::cluster::maintenance::WorkState;
 use tokio::process::Command;
 
 use crate::maintenance::permit::report_surely;

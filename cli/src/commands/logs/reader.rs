@@ -10,7 +10,7 @@ use baton_api::output::{OutputLine, OutputPage, OutputQuery};
 use baton_api::remote_request::RemoteOutputRequest;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::fleet::output_pass::OutputPass;
+use baton_rollout::cluster::log_access::LogAccessPass;
 use baton_service::output::{LINES_MAX, USUAL_LINES, label};
 use futures::stream::{self, FuturesUnordered, StreamExt as _};
 use jiff::Timestamp;
@@ -58,7 +58,7 @@ struct Source {
     client: Client,
     group: GroupName,
     /// Pass that the key of a machine outside the mesh has signed for its server.
-    pass: Option<OutputPass>,
+    pass: Option<LogAccessPass>,
 }
 
 impl Source {
@@ -100,7 +100,7 @@ impl Reader {
         let Source { client, group, pass } = &mut self.source;
         if let Some(server) = client.remote() {
             let sources = client.log_sources(group).await?;
-            *pass = Some(OutputPass::sign(server.signer(), sources.reader, group));
+            *pass = Some(LogAccessPass::sign(server.signer(), sources.reader, group));
             return Ok(sources.servers);
         }
         let nodes = client.nodes().await?.into_iter();

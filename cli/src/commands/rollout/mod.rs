@@ -13,7 +13,7 @@ use baton_api::view::{
 use baton_api::wall_clock::since_1970;
 use baton_base::id::{GroupName, PermitId};
 use baton_deploy::wait::wait;
-use baton_rollout::fleet::command::Order;
+use baton_rollout::cluster::command::RolloutOperation;
 use serde_json::json;
 
 use crate::cli::advice::for_reader;
@@ -93,14 +93,18 @@ pub async fn run(shared: &Shared, command: Command) -> Outcome {
             show(shared.output, &past(shared, &group).await?, |past| past_in_rows(past, false));
             Ok(Exit::Done)
         }
-        Command::Pause(on) => steer(shared, &on.resolve(&caller.client).await?, Order::Pause).await,
+        Command::Pause(on) => {
+            steer(shared, &on.resolve(&caller.client).await?, RolloutOperation::Pause).await
+        }
         Command::Resume(on) => {
-            steer(shared, &on.resolve(&caller.client).await?, Order::Resume).await
+            steer(shared, &on.resolve(&caller.client).await?, RolloutOperation::Resume).await
         }
         Command::Promote(on) => {
-            steer(shared, &on.resolve(&caller.client).await?, Order::Promote).await
+            steer(shared, &on.resolve(&caller.client).await?, RolloutOperation::Promote).await
         }
-        Command::Abort(on) => steer(shared, &on.resolve(&caller.client).await?, Order::Abort).await,
+        Command::Abort(on) => {
+            steer(shared, &on.resolve(&caller.client).await?, RolloutOperation::Abort).await
+        }
         Command::Rollback(arguments) => rollback::run(shared, arguments).await,
         Command::Override { permit, fenced, reason } => {
             let request = OverrideRequest { fenced, reason, person: person() };
@@ -121,30 +125,30 @@ async fn past(shared: &Shared, group: &GroupName) -> Result<Vec<PastRollout>, Fa
     shared.client().past_rollouts(&group).await
 }
 
-async fn steer(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
+async fn steer(shared: &Shared, group: &GroupName, wanted: RolloutOperation) -> Outcome {
     order(shared, group, wanted).await?;
     confirm(shared, group, wanted).await
 }
 
 /// Says what an order does that the mesh has accepted.
-async fn confirm(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
+async fn confirm(shared: &Shared, group: &GroupName, wanted: RolloutOperation) -> Outcome {
     let effect = match wanted {
-        Order::Pause => "pauses when the servers that have begun are done".to_owned(),
-        Order::Resume if latest(shared, group).await.is_ok_and(|view| view.back) => {
+        RolloutOperation::Pause => "pauses when the servers that have begun are done".to_owned(),
+        RolloutOperation::Resume if latest(shared, group).await.is_ok_and(|view| view.back) => {
             format!(
                 "goes on with its rollback. To wait for its end: baton rollout show -g {group} --wait"
             )
         }
-        Order::Resume => {
+        RolloutOperation::Resume => {
             format!("goes on. If it awaits an approval: baton rollout promote -g {group}")
         }
-        Order::Promote => {
+        RolloutOperation::Promote => {
             format!("goes on. To wait for its end: baton rollout show -g {group} --wait")
         }
-        Order::Abort => {
+        RolloutOperation::Abort => {
             "is stopped for good, and each server keeps the release that it has. If a push waits, it is deployed next".to_owned()
         }
-        Order::Rollback => {
+        RolloutOperation::Rollback => {
             format!("turns back. To wait for its end: baton rollout show -g {group} --wait")
         }
     };
@@ -156,7 +160,7 @@ async fn confirm(shared: &Shared, group: &GroupName, wanted: Order) -> Outcome {
     Ok(Exit::Done)
 }
 
-async fn order(shared: &Shared, group: &GroupName, order: Order) -> Result<(), Failed> {
+async fn order(shared: &Shared, group: &GroupName, order: RolloutOperation) -> Result<(), Failed> {
     baton_deploy::orders::steer(&shared.client(), group, order).await.map(drop)
 }
 

@@ -7,7 +7,7 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::{Accepted, LimitsRequest};
 use baton_api::view::{PastRollout, RolloutState, RolloutView};
 use baton_base::id::GroupName;
-use baton_rollout::fleet::command::{Direction, Order};
+use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
 
 use super::{confirm, latest, order, past};
 use crate::options::group::GroupOption;
@@ -89,11 +89,11 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
             shared.tell(|| format!("the {} is under way already", last.title()));
         } else {
             warn(shared, &group, last.previous.as_deref()).await;
-            order(shared, &group, Order::Rollback).await?;
+            order(shared, &group, RolloutOperation::Rollback).await?;
         }
         set_limits().await?;
         if no_wait && !is_return {
-            return confirm(shared, &group, Order::Rollback).await;
+            return confirm(shared, &group, RolloutOperation::Rollback).await;
         }
         let under_way = Accepted { rollout: Some(last.id), ..Accepted::default() };
         return match follow(&caller, shared.output, &group, under_way, no_wait, timeout).await? {
@@ -120,7 +120,7 @@ pub async fn run(shared: &Shared, arguments: Arguments) -> Outcome {
         &caller,
         group.clone(),
         version.clone(),
-        Direction::Back,
+        RolloutDirection::Back,
         allow_downtime,
     )
     .await?;

@@ -13,7 +13,7 @@ use baton_api::view::NodeView;
 use baton_base::id::{GroupName, NodeName};
 use baton_mesh::trust::certificate::ServerRights;
 use baton_provision::admission::token;
-use baton_rollout::coordinator::once::Placement;
+use baton_rollout::coordinator::singleton::Placement;
 use serde_json::json;
 
 use crate::options::group::GroupOption;

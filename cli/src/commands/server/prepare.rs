@@ -8,7 +8,7 @@ use baton_balancer::domains::Grant;
 use baton_base::id::GroupName;
 use baton_provision::preparation::behind::Outer;
 use baton_provision::preparation::{Blueprint, Role};
-use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::cluster::settings::definition::GroupKind;
 use serde_json::json;
 
 use crate::options::behind::BehindOptions;

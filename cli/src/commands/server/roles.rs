@@ -7,7 +7,7 @@ use baton_balancer::domains::Grant;
 use baton_base::id::NodeName;
 use baton_provision::preparation::undo::Staying;
 use baton_provision::preparation::{Blueprint, Request, Role, Shown};
-use baton_rollout::fleet::document::Document;
+use baton_rollout::cluster::document::GroupDocument;
 use serde_json::json;
 
 use crate::options::document::outdated_file;
@@ -21,7 +21,7 @@ use crate::terminal::output::{done, tell_line};
 
 /// Arguments of the command.
 pub struct ForDocument {
-    pub document: Document,
+    pub document: GroupDocument,
     pub site: DomainOptions,
     pub consent: Yes,
     pub allow_removal: bool,
@@ -151,7 +151,7 @@ impl ForDocument {
         let ports = grant
             .behind
             .as_ref()
-            .zip(self.document.outer_balancer())
+            .zip(self.document.external_balancer())
             .filter(|(old, new)| role.serves && old.port != new.port);
         match domain.map(ToString::to_string).or(ports.map(|(old, _)| format!("port {}", old.port)))
         {

@@ -12,7 +12,7 @@ use baton_api::caller::person;
 use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::request::ActionRequest;
 use baton_api::view::{Action, Overview, RolloutView};
-use baton_rollout::fleet::command::Order;
+use baton_rollout::cluster::command::RolloutOperation;
 use console::{Key, style};
 
 use crate::options::shared::Shared;
@@ -25,12 +25,12 @@ use views::View;
 const UPDATE_EVERY: Duration = Duration::from_millis(500);
 
 /// Keys of the orders.
-const ORDER_KEYS: [(char, Order); 5] = [
-    ('p', Order::Pause),
-    ('r', Order::Resume),
-    ('n', Order::Promote),
-    ('b', Order::Rollback),
-    ('a', Order::Abort),
+const ORDER_KEYS: [(char, RolloutOperation); 5] = [
+    ('p', RolloutOperation::Pause),
+    ('r', RolloutOperation::Resume),
+    ('n', RolloutOperation::Promote),
+    ('b', RolloutOperation::Rollback),
+    ('a', RolloutOperation::Abort),
 ];
 
 /// Watch the mesh in a terminal: servers, rollouts, history and audit log.

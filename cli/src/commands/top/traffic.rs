@@ -1,7 +1,7 @@
 //! Numbers of each version of a group, with small charts of text.
 
 use baton_api::view::{GroupView, VersionTraffic};
-use baton_rollout::agent::requests::RequestCount;
+use baton_rollout::agent::request_counts::RequestCount;
 
 use super::views::wrap;
 

@@ -8,7 +8,7 @@ use baton_api::exit::{Exit, Failed, Outcome};
 use baton_api::view::{MaintenanceState, MaintenanceView, Status};
 use baton_base::id::MaintenanceId;
 use baton_files::access;
-use baton_rollout::fleet::maintenance::WorkState;
+use baton_rollout::cluster::maintenance::WorkState;
 use tempfile::NamedTempFile;
 
 use crate::maintenance::permit::{await_permit, finish, report_surely, take_permit};

@@ -1,4 +1,4 @@
-//! Initial mesh of the model, on the real [`Fleet`].
+//! Initial mesh of the model, on the real [`ClusterState`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +17,13 @@ use baton_mesh::trust::key::SecretKey;
 use baton_mesh::trust::token::{JoinToken, MeshContacts, TokenTerms};
 use baton_release::header::Header;
 use baton_release::header::SignHeader as _;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::{Candidate, Command, Decision, Direction, NewRollout, Verdict};
-use baton_rollout::fleet::group::Ports;
-use baton_rollout::fleet::policy::PolicyChange;
-use baton_rollout::fleet::signed_command::{Author, LogCommand, SignedCommand};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::{
+    ClusterCommand, Decision, JoinCandidate, NewRollout, RolloutDirection, RolloutVerdict,
+};
+use baton_rollout::cluster::group::Ports;
+use baton_rollout::cluster::policy::PolicyChange;
+use baton_rollout::cluster::signed_command::{CommandAuthor, LogCommand, SignedCommand};
 
 use super::state::HOLDERS;
 
@@ -45,31 +47,32 @@ pub(crate) fn node(holder: usize) -> NodeId {
     NodeId(key(u8::try_from(holder).unwrap() + 1).public())
 }
 
-pub(crate) fn say(fleet: &mut Fleet, by: usize, command: Command) -> bool {
+pub(crate) fn say(cluster: &mut ClusterState, by: usize, command: ClusterCommand) -> bool {
     let (root, key) = (key(200), key(u8::try_from(by).unwrap() + 1));
     let operator = signer(&root);
-    let author = Author { mesh: MeshId(root.public()), key: &key, operator: Some(&operator) };
-    let signed = SignedCommand::sign(author, 0, fleet.applied(), command);
+    let author =
+        CommandAuthor { mesh: MeshId(root.public()), key: &key, operator: Some(&operator) };
+    let signed = SignedCommand::sign(author, 0, cluster.applied(), command);
     let command = LogCommand { signed, at: UnixTime(50), refusal: None };
     let entry = CommittedEntry::Command(codec::encode(&command));
-    fleet.apply(fleet.applied().next(), &entry).outcome.is_ok()
+    cluster.apply(cluster.applied().next(), &entry).outcome.is_ok()
 }
 
-pub(crate) fn candidate(certificate: NodeCertificate, holder: usize) -> Candidate {
+pub(crate) fn candidate(certificate: NodeCertificate, holder: usize) -> JoinCandidate {
     let name = format!("n{holder}").parse().unwrap();
     let incarnation = Incarnation(1);
-    Candidate { certificate, name, zone: None, addresses: Vec::new(), incarnation }
+    JoinCandidate { certificate, name, zone: None, addresses: Vec::new(), incarnation }
 }
 
 /// Founds a mesh of all holders, which run an old release, with a rollout of a new one in progress.
-pub(crate) fn founded() -> (Fleet, Setting) {
-    let (root, mut fleet) = (key(200), Fleet::default());
+pub(crate) fn founded() -> (ClusterState, Setting) {
+    let (root, mut cluster) = (key(200), ClusterState::default());
     let signer = signer(&root);
     let group: GroupName = "web".parse().unwrap();
-    let mut ok = |by, command| assert!(say(&mut fleet, by, command));
+    let mut ok = |by, command| assert!(say(&mut cluster, by, command));
     ok(
         0,
-        Command::Found {
+        ClusterCommand::Found {
             mesh: MeshId(root.public()),
             name: "model".parse().unwrap(),
             founder: candidate(trust::founder_certificate(&root, [9; 32], node(0)), 0),
@@ -78,15 +81,15 @@ pub(crate) fn founded() -> (Fleet, Setting) {
     );
     let voters = [(VoterId(1), node(0))].into();
     let voters = CommittedEntry::Voters(VoterSet { voters, ..VoterSet::default() });
-    fleet.apply(fleet.applied().next(), &voters);
-    let mut ok = |by, command| assert!(say(&mut fleet, by, command));
+    cluster.apply(cluster.applied().next(), &voters);
+    let mut ok = |by, command| assert!(say(&mut cluster, by, command));
     let (name, expires) = ("model".parse().unwrap(), UnixTime(100));
     let terms =
         TokenTerms { expires, uses: 9, role: MemberRole::Member, rights: ServerRights::all() };
     let token = JoinToken::issue(&root, name, [8; 32], terms, MeshContacts::default());
     for holder in 1..HOLDERS {
         let certificate = token.certify(node(holder), MemberRole::Member).unwrap();
-        ok(0, Command::Admit(candidate(certificate, holder)));
+        ok(0, ClusterCommand::Admit(candidate(certificate, holder)));
     }
     let releases = [1, 2].map(|sequence| {
         let header = Header {
@@ -111,48 +114,48 @@ pub(crate) fn founded() -> (Fleet, Setting) {
         signer.sign(&header)
     });
     let [old, release] = [0, 1].map(|at: usize| releases[at].id());
-    releases.into_iter().for_each(|header| ok(0, Command::Register { header }));
+    releases.into_iter().for_each(|header| ok(0, ClusterCommand::Register { header }));
     for holder in 0..HOLDERS {
         let (group, incarnation) = (group.clone(), Incarnation(1));
         let ports = Ports::default();
-        ok(holder, Command::JoinGroup { group: group.clone(), ports, incarnation });
-        ok(holder, Command::Enroll { group, release: old, rollout: None, incarnation });
+        ok(holder, ClusterCommand::JoinGroup { group: group.clone(), ports, incarnation });
+        ok(holder, ClusterCommand::Enroll { group, release: old, rollout: None, incarnation });
     }
     let change =
         PolicyChange { max_unavailable: Some("1".parse().unwrap()), ..PolicyChange::default() };
-    ok(0, Command::SetGroup { group: group.clone(), change, person: String::new() });
+    ok(0, ClusterCommand::SetGroup { group: group.clone(), change, person: String::new() });
     let mut setting = Setting { group, rollout: RolloutId::default(), release: old };
-    roll_out(&mut fleet, &mut setting);
-    let done = Decision { verdict: Some(Verdict::Done), ..setting.decision(&fleet) };
-    assert!(say(&mut fleet, 0, Command::Decide(done)));
+    roll_out(&mut cluster, &mut setting);
+    let done = Decision { verdict: Some(RolloutVerdict::Done), ..setting.decision(&cluster) };
+    assert!(say(&mut cluster, 0, ClusterCommand::Decide(done)));
     setting.release = release;
-    roll_out(&mut fleet, &mut setting);
-    (fleet, setting)
+    roll_out(&mut cluster, &mut setting);
+    (cluster, setting)
 }
 
-pub(crate) fn roll_out(fleet: &mut Fleet, setting: &mut Setting) {
+pub(crate) fn roll_out(cluster: &mut ClusterState, setting: &mut Setting) {
     let (group, release) = (setting.group.clone(), setting.release);
-    let expected = fleet.groups()[&group].generation;
+    let expected = cluster.groups()[&group].generation;
     let new = NewRollout {
         group,
         release,
         expected,
-        direction: Direction::Forward,
+        direction: RolloutDirection::Forward,
         person: String::new(),
         skips_guard: false,
         allow_downtime: false,
     };
-    assert!(say(fleet, 0, Command::CreateRollout(new)));
-    setting.rollout = RolloutId(fleet.applied());
+    assert!(say(cluster, 0, ClusterCommand::CreateRollout(new)));
+    setting.rollout = RolloutId(cluster.applied());
 }
 
 impl Setting {
-    pub(crate) fn decision(&self, fleet: &Fleet) -> Decision {
+    pub(crate) fn decision(&self, cluster: &ClusterState) -> Decision {
         Decision {
             rollout: self.rollout,
-            expected: fleet.groups()[&self.group].generation,
+            expected: cluster.groups()[&self.group].generation,
             verdict: None,
-            judged_at: fleet.applied(),
+            judged_at: cluster.applied(),
             unavailable: [(self.group.clone(), BTreeSet::new())].into(),
             found_on_target: BTreeSet::new(),
             grants: BTreeMap::new(),

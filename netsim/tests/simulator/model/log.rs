@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use baton_base::id::{Incarnation, LogIndex, Nonce, PermitId};
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::{CloseProof, Command, Decision};
-use baton_rollout::fleet::permit::{PermitKind, PermitPhase};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::{CloseProof, ClusterCommand, Decision};
+use baton_rollout::cluster::permit::{PermitKind, PermitPhase};
 
 use super::founding::{Setting, founded, node, say};
 use super::state::{Bounds, HOLDERS, Held, Mistake, Place, Said};
@@ -14,7 +14,7 @@ use super::state::{Bounds, HOLDERS, Held, Mistake, Place, Said};
 pub(crate) struct Grants {
     pub(crate) bounds: Bounds,
     pub(crate) mistake: Option<Mistake>,
-    pub(crate) founded: Fleet,
+    pub(crate) founded: ClusterState,
     pub(crate) setting: Setting,
     /// Results of the logs seen so far.
     pub(crate) known: Mutex<HashMap<Vec<Said>, Arc<[Held; HOLDERS]>>>,
@@ -35,12 +35,12 @@ impl Grants {
         if let Some(known) = self.known.lock().unwrap().get(log) {
             return Arc::clone(known);
         }
-        let mut fleet = self.founded.clone();
+        let mut cluster = self.founded.clone();
         for said in log {
-            self.tell(&mut fleet, *said);
+            self.tell(&mut cluster, *said);
         }
         let held = core::array::from_fn(|holder| {
-            let permit = fleet.permit_of(node(holder))?;
+            let permit = cluster.permit_of(node(holder))?;
             let begun = match permit.phase {
                 PermitPhase::Granted => None,
                 PermitPhase::Begun { incarnation, nonce } => {
@@ -55,7 +55,7 @@ impl Grants {
         held
     }
 
-    pub(crate) fn tell(&self, fleet: &mut Fleet, said: Said) {
+    pub(crate) fn tell(&self, cluster: &mut ClusterState, said: Said) {
         let id = |place: Place| PermitId {
             granted_at: LogIndex(self.founded.applied().0 + 1 + u64::from(place)),
             ordinal: 0,
@@ -65,30 +65,30 @@ impl Grants {
             Said::Nothing => return,
             Said::Grant { to } => {
                 let grants = [(node(to), PermitKind::Restart)].into();
-                (0, Command::Decide(Decision { grants, ..self.setting.decision(fleet) }))
+                (0, ClusterCommand::Decide(Decision { grants, ..self.setting.decision(cluster) }))
             }
             Said::Begin { by, permit, incarnation: at, nonce } => {
                 let (permit, incarnation) = (id(permit), incarnation_of(at));
-                (by, Command::Begin { permit, incarnation, nonce: Nonce(u64::from(nonce)) })
+                (by, ClusterCommand::Begin { permit, incarnation, nonce: Nonce(u64::from(nonce)) })
             }
             Said::Ready { by, permit, incarnation: at } => {
                 let (permit, incarnation) = (id(permit), incarnation_of(at));
                 let Setting { release, rollout, .. } = self.setting;
                 let proof = CloseProof::Ready { release, rollout, settings: Default::default() };
-                (by, Command::Close { permit, incarnation, proof })
+                (by, ClusterCommand::Close { permit, incarnation, proof })
             }
             Said::NeverBegan { by, permit, incarnation: at } => {
                 let (permit, incarnation) = (id(permit), incarnation_of(at));
-                (by, Command::Close { permit, incarnation, proof: CloseProof::NeverBegan })
+                (by, ClusterCommand::Close { permit, incarnation, proof: CloseProof::NeverBegan })
             }
             Said::Serves { by, permit, incarnation: at, begun } => {
                 let (permit, incarnation) = (id(permit), incarnation_of(at));
                 let release = self.setting.release;
                 let proof = CloseProof::Serves { release, begun: Nonce(u64::from(begun)) };
-                (by, Command::Close { permit, incarnation, proof })
+                (by, ClusterCommand::Close { permit, incarnation, proof })
             }
             Said::Live { by, incarnation: at } => {
-                (by, Command::Live { incarnation: incarnation_of(at) })
+                (by, ClusterCommand::Live { incarnation: incarnation_of(at) })
             }
             Said::Override { permit, begun } => {
                 let (reason, person) = (String::new(), String::new());
@@ -97,10 +97,10 @@ impl Grants {
                     nonce: Nonce(u64::from(nonce)),
                 });
                 let (permit, phase) = (id(permit), begun.unwrap_or(PermitPhase::Granted));
-                (0, Command::Override { permit, phase, fenced: false, reason, person })
+                (0, ClusterCommand::Override { permit, phase, fenced: false, reason, person })
             }
         };
-        say(fleet, by, command); // the fleet may refuse it
+        say(cluster, by, command); // the fleet may refuse it
     }
 
     /// Returns whether the entry has an effect after the log. A refused entry is left out, as it may arrive later

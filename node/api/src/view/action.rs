@@ -1,6 +1,6 @@
 //! Orders that fit the present state of a rollout, each with what it will do.
 
-use baton_rollout::fleet::command::Order;
+use baton_rollout::cluster::command::RolloutOperation;
 use serde::{Deserialize, Serialize};
 
 use super::{RolloutState, RolloutView};
@@ -10,7 +10,7 @@ use super::{RolloutState, RolloutView};
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Action {
     /// Order to give.
-    pub order: Order,
+    pub order: RolloutOperation,
     /// Consequences, for the person to confirm.
     pub effect: String,
     /// State of the rollout for which the consequences hold. The order is refused if the state has changed.
@@ -21,11 +21,11 @@ impl Action {
     /// Returns the name of the order on a button.
     pub fn label(&self) -> &'static str {
         match self.order {
-            Order::Pause => "Pause",
-            Order::Resume => "Resume",
-            Order::Promote => "Promote",
-            Order::Abort => "Abort",
-            Order::Rollback => "Roll back",
+            RolloutOperation::Pause => "Pause",
+            RolloutOperation::Resume => "Resume",
+            RolloutOperation::Promote => "Promote",
+            RolloutOperation::Abort => "Abort",
+            RolloutOperation::Rollback => "Roll back",
         }
     }
 }
@@ -74,15 +74,15 @@ pub(super) fn actions(view: &RolloutView, may_promote: bool) -> Vec<Action> {
         )
     });
     let state = format!("{id}/{stage}/{back}/{over}/{switch:?}");
-    let action = |(order, effect): (Order, Option<String>)| {
+    let action = |(order, effect): (RolloutOperation, Option<String>)| {
         Some(Action { order, effect: effect?, state: state.clone() })
     };
     let all = [
-        (Order::Pause, pause),
-        (Order::Resume, resume),
-        (Order::Promote, promote),
-        (Order::Rollback, rollback),
-        (Order::Abort, abort),
+        (RolloutOperation::Pause, pause),
+        (RolloutOperation::Resume, resume),
+        (RolloutOperation::Promote, promote),
+        (RolloutOperation::Rollback, rollback),
+        (RolloutOperation::Abort, abort),
     ];
     all.into_iter().filter_map(action).collect()
 }

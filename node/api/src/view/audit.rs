@@ -25,11 +25,11 @@ pub struct AuditView {
 
 /// Returns the audit log, oldest entry first.
 pub fn audit(this: &Node) -> Vec<AuditView> {
-    let fleet = this.fleet();
-    let entries = fleet.audit().tail().map(|entry| AuditView {
+    let cluster = this.cluster();
+    let entries = cluster.audit().tail().map(|entry| AuditView {
         index: entry.index.0,
         at: entry.at.0,
-        node: fleet.called(entry.by),
+        node: cluster.node_name(entry.by),
         person: entry.person.clone(),
         key: entry.key.as_ref().map(ToString::to_string),
         what: entry.what.clone(),

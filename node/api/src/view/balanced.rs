@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use baton_rollout::fleet::policy::Strategy;
+use baton_rollout::cluster::policy::RolloutStrategy;
 use baton_rollout::slot::Slot;
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +35,7 @@ pub struct BalancerView {
     #[serde(default)]
     pub balancer: Option<crate::balancer_kind::BalancerKind>,
     /// Strategy of the group's rollouts.
-    pub strategy: Strategy,
+    pub strategy: RolloutStrategy,
     /// Stats socket at which this node expects HAProxy.
     #[serde(default)]
     pub socket: PathBuf,

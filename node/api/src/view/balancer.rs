@@ -7,9 +7,9 @@ use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_release::header::ReadHeader as _;
 use baton_rollout::agent::balancer::BalancerStatus;
-use baton_rollout::agent::listing::{List, host_of};
-use baton_rollout::fleet::group::Ports;
-use baton_rollout::fleet::roster::Member;
+use baton_rollout::agent::server_list::{ServerList, host_of};
+use baton_rollout::cluster::group::Ports;
+use baton_rollout::cluster::roster::Member;
 use baton_rollout::slot::Slot;
 
 use super::{BalancerServer, BalancerView};
@@ -18,23 +18,25 @@ use super::{BalancerServer, BalancerView};
 pub fn balancer(
     this: &Node,
     now: Instant,
-    (name, list): (&GroupName, &List),
+    (name, list): (&GroupName, &ServerList),
     socket: PathBuf,
     state_file: PathBuf,
 ) -> Option<BalancerView> {
-    let fleet = this.fleet();
-    let group = fleet.groups().get(name)?;
+    let cluster = this.cluster();
+    let group = cluster.groups().get(name)?;
     let status = this.agent().report(now).balancers.remove(name).map(|reading| reading.status);
-    let members =
-        group.members.iter().filter(|(node, _)| group.behind().is_none() || **node == this.id());
-    let members = members.filter_map(|(node, it)| Some((fleet.members().get(node)?, it.ports)));
-    let slots =
-        members.flat_map(|(member, ports)| ports.balanced().map(move |slot| (member, ports, slot)));
+    let members = group
+        .members
+        .iter()
+        .filter(|(node, _)| group.external_balancer().is_none() || **node == this.id());
+    let members = members.filter_map(|(node, it)| Some((cluster.members().get(node)?, it.ports)));
+    let slots = members
+        .flat_map(|(member, ports)| ports.balanced_slots().map(move |slot| (member, ports, slot)));
     let mut servers: Vec<_> = slots
         .map(|(member, ports, slot)| server((member, list), ports, slot, status.as_ref()))
         .collect();
     servers.sort_by(|a, b| a.name.cmp(&b.name));
-    let release = group.installable().and_then(|release| fleet.releases().get(&release));
+    let release = group.installable().and_then(|release| cluster.releases().get(&release));
     let header = release.and_then(|release| release.signed.header().ok());
     Some(BalancerView {
         group: name.to_string(),
@@ -54,7 +56,7 @@ pub fn balancer(
 }
 
 fn server(
-    (member, list): (&Member, &List),
+    (member, list): (&Member, &ServerList),
     ports: Ports,
     slot: Slot,
     status: Option<&BalancerStatus>,
@@ -62,14 +64,14 @@ fn server(
     let hosts = || member.addresses.iter().map(|it| host_of(it.as_str()));
     let listed = list.get(&member.name).and_then(|entry| hosts().find(|it| *it == entry.host));
     let seen = match status {
-        Some(BalancerStatus::Seen(servers)) => servers.get(&slot.of(&member.name)),
+        Some(BalancerStatus::Seen(servers)) => servers.get(&slot.with_name(&member.name)),
         _ => None,
     };
     BalancerServer {
-        name: slot.of(&member.name).to_string(),
+        name: slot.with_name(&member.name).to_string(),
         slot,
         host: listed.or_else(|| hosts().next()).map(str::to_owned),
-        port: ports.of(slot),
+        port: ports.for_slot(slot),
         agent_port: ports.agent_check,
         state: seen.map(|server| server.state.clone()),
     }

@@ -50,7 +50,7 @@ pub fn credentials(this: &Node) -> Vec<CredentialView> {
         expires: it.expires.map(|expires| expires.0),
         is_revoked: it.is_revoked(),
     };
-    let mut views: Vec<_> = this.fleet().credentials().iter().map(view).collect();
+    let mut views: Vec<_> = this.cluster().credentials().iter().map(view).collect();
     views.sort_by(|a, b| (&a.name, &a.key).cmp(&(&b.name, &b.key)));
     views
 }

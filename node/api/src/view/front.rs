@@ -6,9 +6,9 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::fleet::balancers::Urgency;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::proxies::ProxyRestart;
+use baton_rollout::cluster::balancers::Urgency;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::trusted_proxies::ProxyRestart;
 use serde::{Deserialize, Serialize};
 
 /// Balancers of a group that need attention, and their certificates.
@@ -56,10 +56,12 @@ pub struct CertificateView {
 
 impl FrontView {
     pub(super) fn of(this: &Node, now: Instant, (name, group): (&GroupName, &Group)) -> Self {
-        let (fleet, state) = (this.fleet(), &group.balancers);
-        let unread = this.coordinator().map(|it| it.evidence()).into_iter().flat_map(|evidence| {
-            let all = evidence.unread(now, fleet, (name, group)).into_iter();
-            all.map(move |node| (fleet.called(node), evidence.why_unread(now, fleet, name, node)))
+        let (cluster, state) = (this.cluster(), &group.balancers);
+        let unread = this.coordinator().map(|it| it.reports()).into_iter().flat_map(|evidence| {
+            let all = evidence.unreadable_watchers(now, cluster, (name, group)).into_iter();
+            all.map(move |node| {
+                (cluster.node_name(node), evidence.describe_unreadable(now, cluster, name, node))
+            })
         });
         let mut certificates = Vec::new();
         for domain in group.domains() {
@@ -70,7 +72,7 @@ impl FrontView {
                 let known = report.and_then(|it| it.domains.get(domain));
                 let (urgency, problem) = known.and_then(|it| it.trouble.clone()).unzip();
                 CertificateView {
-                    balancer: fleet.called(*node),
+                    balancer: cluster.node_name(*node),
                     domain: domain.to_string(),
                     valid_until: known.and_then(|it| it.valid_until).map(|it| it.0),
                     problem,
@@ -83,17 +85,21 @@ impl FrontView {
                 .1
                 .sort_by(|a: &CertificateView, b| a.balancer.cmp(&b.balancer));
         }
-        let report = |node| this.coordinator()?.evidence().service(now, fleet, name, node);
-        let site = this.coordinator().and_then(|leader| leader.evidence().site(name, group));
-        let lacking = group.lacking_proxies().map(|node| fleet.called(node)).collect_set();
+        let report = |node| this.coordinator()?.reports().service(now, cluster, name, node);
+        let site = this.coordinator().and_then(|leader| leader.reports().site(name, group));
+        let lacking =
+            group.members_missing_proxies().map(|node| cluster.node_name(node)).collect_set();
         let has_old_site = |node: &&NodeId| {
-            let report =
-                this.coordinator().and_then(|leader| leader.evidence().fresh(now, fleet, **node));
+            let report = this
+                .coordinator()
+                .and_then(|leader| leader.reports().fresh_report(now, cluster, **node));
             report.is_some_and(|report| report.old_sites.contains(name))
         };
         let with_old_site = group.members.keys().chain(&group.watchers).filter(has_old_site);
         Self {
-            old_sites: Vec::from_iter(with_old_site.map(|node| fleet.called(*node)).collect_set()),
+            old_sites: Vec::from_iter(
+                with_old_site.map(|node| cluster.node_name(*node)).collect_set(),
+            ),
             is_https: !group.domains().is_empty() || site.is_some_and(|site| site.is_https),
             lacking_proxies: Vec::from_iter(lacking),
             proxy_restart: group.proxy_restart(),
@@ -102,7 +108,7 @@ impl FrontView {
                 .filter_map(report)
                 .any(|it| it.is_checked_as_whole),
             unread: unread.collect_map(),
-            off: state.off.iter().map(|it| fleet.called(*it)).collect(),
+            off: state.off.iter().map(|it| cluster.node_name(*it)).collect(),
             lost: state.lost.iter().map(ToString::to_string).collect(),
             certificates,
         }

@@ -8,14 +8,14 @@ use baton_base::id::{GateName, GroupName, NodeId};
 use baton_base::time::{Instant, UnixTime};
 use baton_protocol::node::Node;
 use baton_release::origin::Origin;
-use baton_rollout::agent::report::Condition;
-use baton_rollout::coordinator::users::Trouble;
-use baton_rollout::fleet::freeze::FreezeWindow;
-use baton_rollout::fleet::group::{Group, Standing};
-use baton_rollout::fleet::health::AlarmKind;
-use baton_rollout::fleet::policy::{OnFailure, Policy, Strategy};
-use baton_rollout::fleet::settings::newcomers::Lack;
-use baton_rollout::fleet::suspension::SuspensionKind;
+use baton_rollout::agent::report::ServiceCondition;
+use baton_rollout::cluster::freeze::FreezeWindow;
+use baton_rollout::cluster::group::{Group, MemberState};
+use baton_rollout::cluster::health::AlarmKind;
+use baton_rollout::cluster::policy::{OnFailure, Policy, RolloutStrategy};
+use baton_rollout::cluster::settings::consistency::Inconsistency;
+use baton_rollout::cluster::suspension::SuspensionKind;
+use baton_rollout::coordinator::user_impact::Trouble;
 use serde::{Deserialize, Serialize};
 
 use super::front::FrontView;
@@ -100,7 +100,7 @@ pub struct GroupView {
     pub outdated: Vec<String>,
     /// New servers that get no users, each with what it lacks.
     #[serde(default)]
-    pub held: BTreeMap<String, Lack>,
+    pub held: BTreeMap<String, Inconsistency>,
     /// Settings that the mesh has for the group.
     #[serde(default)]
     pub settings: SettingsView,
@@ -178,7 +178,7 @@ pub struct PolicyView {
     /// Whether that time may be zero.
     pub allow_unproven: bool,
     /// Way in which a new release reaches the users.
-    pub strategy: Strategy,
+    pub strategy: RolloutStrategy,
     /// Stages of a rollout, as growing percentages of the members, and for canaries also of the users.
     pub stages: Vec<u8>,
     /// Length of the pause after each stage but the last, in milliseconds.
@@ -208,7 +208,7 @@ pub struct PolicyView {
     pub absent_after_ms: u64,
     /// Regard for the zones of the servers.
     #[serde(default)]
-    pub zones: baton_rollout::fleet::zones::Zones,
+    pub zones: baton_rollout::cluster::zones::ZonePolicy,
 }
 
 /// Returns the default of a switch that an older daemon does not name.
@@ -235,141 +235,145 @@ impl From<&Policy> for PolicyView {
             jobs: !policy.jobs_off,
             error_guard: !policy.error_guard_off,
             watch_ms: milliseconds(policy.watch),
-            absent_after_ms: policy.absent_after.time().map_or(0, milliseconds),
+            absent_after_ms: policy.absent_after.duration().map_or(0, milliseconds),
             zones: policy.zones,
         }
     }
 }
 
 pub(super) fn is_quarantined(group: &Group, node: NodeId) -> bool {
-    group.members.get(&node).is_some_and(|it| it.standing == Standing::Quarantined)
+    group.members.get(&node).is_some_and(|it| it.standing == MemberState::Quarantined)
 }
 
 /// Returns the groups.
 pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
-    let fleet = this.fleet();
-    let evidence = this.coordinator().map(|coordinator| coordinator.evidence());
+    let cluster = this.cluster();
+    let evidence = this.coordinator().map(|coordinator| coordinator.reports());
     let view = |(group_name, group): (&GroupName, &Group)| {
-        let (limit, counted) = (group.planned_limit(fleet.level()), group.counted().count());
-        let stable = group.stable.and_then(|release| fleet.releases().get(&release));
+        let (limit, counted) = (group.planned_limit(cluster.level()), group.counted().count());
+        let stable = group.stable.and_then(|release| cluster.releases().get(&release));
         let quarantined = group.members.keys().filter(|node| is_quarantined(group, **node));
         let outdated = group.members.iter().filter_map(|(node, member)| {
             let changed = member.outdated.as_ref()?;
-            Some(format!("{} ({changed})", fleet.called(*node)))
+            Some(format!("{} ({changed})", cluster.node_name(*node)))
         });
         let outdated = outdated.collect_set(); // by name, as people expect
         let switched_off = group.members.keys().filter_map(|node| {
-            let service = evidence?.service(now, fleet, group_name, *node)?;
-            let Condition::SwitchedOff { reason } = &service.condition else { return None };
-            Some((fleet.called(*node), format!("{} is {reason}", fleet.called(*node))))
+            let service = evidence?.service(now, cluster, group_name, *node)?;
+            let ServiceCondition::SwitchedOff { reason } = &service.condition else { return None };
+            Some((cluster.node_name(*node), format!("{} is {reason}", cluster.node_name(*node))))
         });
         let stopped = switched_off.collect_map();
         let failed_workers = group.members.keys().filter_map(|node| {
             let reason =
-                evidence?.service(now, fleet, group_name, *node)?.worker_failure.as_ref()?;
-            Some((fleet.called(*node), reason.lines().next()?.to_owned()))
+                evidence?.service(now, cluster, group_name, *node)?.worker_failure.as_ref()?;
+            Some((cluster.node_name(*node), reason.lines().next()?.to_owned()))
         });
         let worker_failures = failed_workers.collect_map();
         let balanced = evidence.into_iter().flat_map(|evidence| {
             group.watchers.iter().flat_map(move |watcher| {
-                evidence.balanced(now, fleet, (group_name, group), *watcher)
+                evidence.balancer_entries(now, cluster, (group_name, group), *watcher)
             })
         });
         let settling = balanced
             .filter_map(|(id, server, service)| {
-                let is_settling =
-                    matches!(service?.0.condition, Condition::Settling | Condition::Unseen);
+                let is_settling = matches!(
+                    service?.0.condition,
+                    ServiceCondition::Settling | ServiceCondition::Unseen
+                );
                 (server.sends && is_settling).then_some(id.node)
             })
             .collect_set();
         let foreign_ports = group.members.keys().filter_map(|node| {
-            let warning = evidence?.service(now, fleet, group_name, *node)?.foreign_port.clone()?;
-            Some((fleet.called(*node), warning))
+            let warning =
+                evidence?.service(now, cluster, group_name, *node)?.foreign_port.clone()?;
+            Some((cluster.node_name(*node), warning))
         });
         let half_given_back = group.members.keys().filter(|node| {
             evidence
-                .and_then(|it| it.service(now, fleet, group_name, **node))
+                .and_then(|it| it.service(now, cluster, group_name, **node))
                 .is_some_and(|it| it.is_half_given_back)
         });
         let unavailable = evidence.map(|it| {
             let out = it
-                .unavailable(now, fleet, group_name, group)
+                .unavailable(now, cluster, group_name, group)
                 .into_iter()
-                .filter(|node| !it.is_in_use(now, fleet, (group_name, group), *node));
-            let reason = |node| it.reason_for_absence(now, fleet, group_name, node);
-            out.map(|node| (fleet.called(node), reason(node))).collect_map()
+                .filter(|node| !it.is_in_use(now, cluster, (group_name, group), *node));
+            let reason = |node| it.unavailability_reason(now, cluster, group_name, node);
+            out.map(|node| (cluster.node_name(node), reason(node))).collect_map()
         });
         let mut other_versions = BTreeMap::new();
         for release in group.members.values().filter_map(|member| member.running) {
             if Some(release) != group.stable {
-                *other_versions.entry(fleet.version_of(release)).or_default() += 1;
+                *other_versions.entry(cluster.version_of(release)).or_default() += 1;
             }
         }
         let failed_transfers = group.members.keys().filter_map(|node| {
             let (report, release) =
-                (evidence?.fresh(now, fleet, *node)?, group.active()?.target()?);
+                (evidence?.fresh_report(now, cluster, *node)?, group.active()?.target()?);
             let why =
                 report.troubles.get(&release).filter(|_| !report.staged.contains(&release))?;
             Some(format!(
                 "{} cannot fetch {}: {why}",
-                fleet.called(*node),
-                fleet.version_of(release)
+                cluster.node_name(*node),
+                cluster.version_of(release)
             ))
         });
         let states = group.members.keys().filter_map(|node| {
             let state = service_state(this, now, (group_name, group), *node);
             (evidence.is_some() && state != ServiceState::Serving)
-                .then(|| (fleet.called(*node), state))
+                .then(|| (cluster.node_name(*node), state))
         });
         let wall = UnixTime(since_1970().as_secs());
-        let jobs = jobs_of(fleet, (group_name, group), wall);
+        let jobs = jobs_of(cluster, (group_name, group), wall);
         let is_counted = evidence.is_none_or(|it| {
             it.requests(group_name).is_some()
-                || it.blindness(now, fleet, group_name, group).is_some()
+                || it.read_problem(now, cluster, group_name, group).is_some()
         });
-        let orphaned = fleet.permits_in(group_name).filter(|it| {
-            fleet.removed().contains_key(&it.node)
-                && fleet.disrupted(group_name, group).contains(&it.node)
+        let orphaned = cluster.permits_in(group_name).filter(|it| {
+            cluster.removed().contains_key(&it.node)
+                && cluster.disrupted(group_name, group).contains(&it.node)
         });
         let overrides = group.members.keys().filter_map(|node| {
-            let names = &evidence?.service(now, fleet, group_name, *node)?.settings.overrides;
-            (!names.is_empty()).then(|| (fleet.called(*node), names.clone()))
+            let names = &evidence?.service(now, cluster, group_name, *node)?.settings.overrides;
+            (!names.is_empty()).then(|| (cluster.node_name(*node), names.clone()))
         });
-        let unadmitted = group.members.keys().filter(|node| fleet.is_shut_out(group_name, **node));
+        let unadmitted =
+            group.members.keys().filter(|node| cluster.is_denied_secrets(group_name, **node));
         GroupView {
             states: states.collect_map(),
             suspensions: suspension::suspensions(group),
             lags: evidence
-                .map(|evidence| suspension::lags(now, fleet, evidence, (group_name, group)))
+                .map(|evidence| suspension::lags(now, cluster, evidence, (group_name, group)))
                 .unwrap_or_default(),
             once: evidence
-                .and_then(|evidence| suspension::once(now, fleet, evidence, (group_name, group))),
+                .and_then(|evidence| suspension::once(now, cluster, evidence, (group_name, group))),
             obstacles: obstacles(this, now, (group_name, group)),
-            settings: SettingsView::of(fleet, group),
+            settings: SettingsView::of(cluster, group),
             overrides: overrides.collect_map(),
-            unadmitted: unadmitted.map(|node| fleet.called(*node)).collect(),
+            unadmitted: unadmitted.map(|node| cluster.node_name(*node)).collect(),
             alarms: group
                 .health
                 .alarms
                 .iter()
-                .map(|it| (*it.0, fleet.describe_alarm(group_name, group, it)))
+                .map(|it| (*it.0, cluster.describe_alarm(group_name, group, it)))
                 .collect_map(),
             traffic: traffic::recent(this, now, (group_name, group)),
             blind_spot: evidence
-                .and_then(|it| it.uncounted(now, fleet, (group_name, group)))
-                .or_else(|| traffic::blind_spot(fleet, group, is_counted).map(str::to_owned))
+                .and_then(|it| it.uncounted_reason(now, cluster, (group_name, group)))
+                .or_else(|| traffic::blind_spot(cluster, group, is_counted).map(str::to_owned))
                 .filter(|_| counted > 0),
             foreign_ports: foreign_ports.collect_map(),
-            trouble: evidence.and_then(|it| it.trouble(now, fleet, (group_name, group))),
-            half_given_back: half_given_back.map(|node| fleet.called(*node)).collect(),
-            has_http_check: evidence.is_some_and(|it| it.has_http_check(now, fleet, group_name)),
+            trouble: evidence.and_then(|it| it.trouble(now, cluster, (group_name, group))),
+            half_given_back: half_given_back.map(|node| cluster.node_name(*node)).collect(),
+            has_http_check: evidence.is_some_and(|it| it.has_http_check(now, cluster, group_name)),
             stale: evidence
                 .into_iter()
-                .flat_map(|it| it.stale(now, fleet, (group_name, group)))
-                .map(|node| fleet.called(node))
+                .flat_map(|it| it.stale_members(now, cluster, (group_name, group)))
+                .map(|node| cluster.node_name(node))
                 .collect(),
             orphaned_permits: orphaned
-                .map(|it| (it.id.to_string(), fleet.called(it.node)))
+                .map(|it| (it.id.to_string(), cluster.node_name(it.node)))
                 .collect_map(),
             failed_transfers: failed_transfers.collect(),
             job_problems: jobs.iter().filter_map(|job| job.problem(wall)).collect(),
@@ -386,14 +390,16 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             held: group
                 .members
                 .keys()
-                .filter_map(|node| fleet.lack(group, *node).map(|lack| (fleet.called(*node), lack)))
+                .filter_map(|node| {
+                    cluster.inconsistency(group, *node).map(|lack| (cluster.node_name(*node), lack))
+                })
                 .collect_map(),
             name: group_name.to_string(),
             service: group.service.as_ref().map(ToString::to_string),
-            version: group.stable.map(|release| fleet.version_of(release)),
+            version: group.stable.map(|release| cluster.version_of(release)),
             origin: stable.and_then(|it| it.header.origin.clone()),
             untrusted: stable
-                .and_then(|it| fleet.check_publisher(it).err())
+                .and_then(|it| cluster.check_publisher(it).err())
                 .map(|it| it.to_string()),
             counted,
             serving: unavailable.as_ref().map(|out| counted - out.len()),
@@ -401,26 +407,26 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             kept_in: {
                 let outage = evidence
                     .and_then(|evidence| evidence.outage(group_name))
-                    .filter(|outage| outage.is_last);
+                    .filter(|outage| outage.is_last_resort);
                 outage
                     .iter()
                     .flat_map(|outage| &outage.running)
-                    .map(|node| fleet.called(*node))
+                    .map(|node| cluster.node_name(*node))
                     .collect()
             },
             members: group.members.len(),
-            quarantined: quarantined.map(|node| fleet.called(*node)).collect(),
-            absent: group.absent().map(|node| fleet.called(node)).collect(),
+            quarantined: quarantined.map(|node| cluster.node_name(*node)).collect(),
+            absent: group.absent().map(|node| cluster.node_name(node)).collect(),
             max_unavailable: group.policy.max_unavailable.to_string(),
             policy: Some(PolicyView::from(&group.policy)),
             limit: limit.as_ref().ok().copied(),
             obstacle: limit.err().map(|error| error.to_string()),
-            permits: fleet.disrupted(group_name, group).len(),
+            permits: cluster.disrupted(group_name, group).len(),
             rollout: group.rollouts.last().map(|rollout| phase_and_reason(&rollout.phase).0),
             watchers: group
                 .watchers
                 .iter()
-                .map(|node| fleet.called(*node))
+                .map(|node| cluster.node_name(*node))
                 .collect_set()
                 .into_iter()
                 .collect(),
@@ -428,5 +434,5 @@ pub fn groups(this: &Node, now: Instant) -> Vec<GroupView> {
             outdated: outdated.into_iter().collect(),
         }
     };
-    fleet.groups().iter().map(view).collect()
+    cluster.groups().iter().map(view).collect()
 }

@@ -2,10 +2,10 @@
 
 use baton_base::id::GroupName;
 use baton_protocol::node::Node;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::rollout::Rollout;
-use baton_rollout::fleet::task::{Task, TaskOutcome};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::rollout::Rollout;
+use baton_rollout::cluster::task::{RolloutTask, TaskOutcome};
 use serde::{Deserialize, Serialize};
 
 use super::rollout::{RolloutState, phase_and_reason};
@@ -62,28 +62,28 @@ impl PastRollout {
 
 /// Returns the last rollouts of a group, the latest first.
 pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> {
-    let (fleet, group) = (this.fleet(), this.fleet().groups().get(name)?);
+    let (cluster, group) = (this.cluster(), this.cluster().groups().get(name)?);
     let view = |rollout: &Rollout| {
-        let release = fleet.releases().get(&rollout.release);
+        let release = cluster.releases().get(&rollout.release);
         let origin = release.and_then(|release| release.header.origin.as_ref());
         let origin = origin.filter(|origin| !origin.is_modified);
         let (phase, reason) = phase_and_reason(&rollout.phase);
-        let order = fleet.audit().tail().find(|entry| entry.index == rollout.id.0);
+        let order = cluster.audit().tail().find(|entry| entry.index == rollout.id.0);
         PastRollout {
             id: rollout.id.to_string(),
             group: name.to_string(),
-            version: fleet.version_of(rollout.release),
+            version: cluster.version_of(rollout.release),
             commit: origin.map(|origin| origin.commit.clone()),
             author: origin.map(|origin| origin.author.clone()),
             repository: origin.and_then(|origin| origin.repository.clone()),
             phase: Some(phase),
-            reason: match (&rollout.settings, reason.or_else(|| remark(fleet, group, rollout))) {
+            reason: match (&rollout.settings, reason.or_else(|| remark(cluster, group, rollout))) {
                 (Some(step), Some(reason)) => Some(format!("change of {}; {reason}", step.names)),
                 (Some(step), None) => Some(format!("with a change of {}", step.names)),
                 (None, reason) => reason,
             },
-            back: rollout.is_back(),
-            awaits_correction: !rollout.phase.is_over() && fleet.awaits_correction(group),
+            back: rollout.is_rolling_back(),
+            awaits_correction: !rollout.phase.is_over() && cluster.awaits_fix(group),
             awaits_approval: rollout.awaits_approval(),
             over: rollout.phase.is_over(),
             person: rollout.person.clone(),
@@ -96,20 +96,20 @@ pub fn past_rollouts(this: &Node, name: &GroupName) -> Option<Vec<PastRollout>> 
 }
 
 /// Marks a restart, a rollout that was aborted because of a task, and one that a person has taken back after its end.
-fn remark(fleet: &Fleet, group: &Group, rollout: &Rollout) -> Option<String> {
+fn remark(cluster: &ClusterState, group: &Group, rollout: &Rollout) -> Option<String> {
     if rollout.restart {
         return Some("restart".to_owned());
     }
     if let Some(correction) = rollout.replaced_by {
-        return Some(format!("failed, and was replaced by {}", fleet.version_of(correction)));
+        return Some(format!("failed, and was replaced by {}", cluster.version_of(correction)));
     }
-    let has_failed = |it: &&Task| matches!(it.outcome, Some(TaskOutcome::Failed { .. }));
+    let has_failed = |it: &&RolloutTask| matches!(it.outcome, Some(TaskOutcome::Failed { .. }));
     if let Some(task) = rollout.tasks.iter().find(has_failed) {
         return Some(format!("after the task {} had failed", task.title.name));
     }
     let next = group.rollouts.iter().find(|it| it.id > rollout.id && !it.restart)?;
-    let sequence = |release| fleet.releases().get(&release).map(|it| it.header.sequence);
+    let sequence = |release| cluster.releases().get(&release).map(|it| it.header.sequence);
     (sequence(next.release)? < sequence(rollout.release)?).then(|| {
-        format!("{} went back to {} afterwards", next.person, fleet.version_of(next.release))
+        format!("{} went back to {} afterwards", next.person, cluster.version_of(next.release))
     })
 }

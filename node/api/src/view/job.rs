@@ -4,10 +4,10 @@ use core::fmt;
 
 use baton_base::id::GroupName;
 use baton_base::time::UnixTime;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::job::{Job, OpenRun, PastRun, RunResult};
-use baton_rollout::fleet::task::TaskOutcome;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::job::{OpenRun, PastRun, RunResult, ScheduledJob};
+use baton_rollout::cluster::task::TaskOutcome;
 use serde::{Deserialize, Serialize};
 
 /// Scheduled job of a group.
@@ -118,14 +118,18 @@ impl JobView {
 }
 
 /// Returns the jobs of a group.
-pub fn jobs_of(fleet: &Fleet, (name, group): (&GroupName, &Group), now: UnixTime) -> Vec<JobView> {
+pub fn jobs_of(
+    cluster: &ClusterState,
+    (name, group): (&GroupName, &Group),
+    now: UnixTime,
+) -> Vec<JobView> {
     let timetable = &group.timetable;
     let scheduled = |at| ScheduledTime { at, local: timetable.zone.describe(at) };
     let run_view = |due, state, run: Option<&OpenRun>| RunView {
         due: scheduled(due),
         state,
-        server: run.map(|run| fleet.called(run.node)),
-        version: run.map(|run| fleet.version_of(run.release)),
+        server: run.map(|run| cluster.node_name(run.node)),
+        version: run.map(|run| cluster.version_of(run.release)),
         ended_at: None,
         reason: None,
     };
@@ -149,14 +153,14 @@ pub fn jobs_of(fleet: &Fleet, (name, group): (&GroupName, &Group), now: UnixTime
         };
         RunView { ended_at: Some(past.at), reason, ..run_view(past.due, state, run) }
     };
-    let view = |job: &Job| {
+    let view = |job: &ScheduledJob| {
         let open = job.run.iter().map(|run| run_view(run.due, RunState::Running, Some(run)));
         JobView {
             group: name.to_string(),
             name: job.title.name.to_string(),
             schedule: job.title.schedule.to_string(),
             time_zone: timetable.zone.name.clone(),
-            next: timetable.next_of(job).map(scheduled),
+            next: timetable.next_due(job).map(scheduled),
             is_ahead: job.until.0 > now.0.saturating_add(AHEAD_MAX),
             runs: open.chain(job.past.iter().rev().map(past_view)).collect(),
         }
@@ -165,6 +169,6 @@ pub fn jobs_of(fleet: &Fleet, (name, group): (&GroupName, &Group), now: UnixTime
 }
 
 /// Returns the jobs of all groups.
-pub fn jobs(fleet: &Fleet, now: UnixTime) -> Vec<JobView> {
-    fleet.groups().iter().flat_map(|group| jobs_of(fleet, group, now)).collect()
+pub fn jobs(cluster: &ClusterState, now: UnixTime) -> Vec<JobView> {
+    cluster.groups().iter().flat_map(|group| jobs_of(cluster, group, now)).collect()
 }

@@ -3,7 +3,7 @@
 use baton_base::id::KeyId;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_protocol::node::Node;
-use baton_rollout::fleet::join_token::KnownToken;
+use baton_rollout::cluster::join_token::KnownToken;
 use serde::{Deserialize, Serialize};
 
 use super::credential::names;
@@ -42,7 +42,7 @@ pub fn join_tokens(this: &Node) -> Vec<TokenView> {
         groups: names(&known.grant.rights.groups),
         balancers: names(&known.grant.rights.balancers),
     };
-    let mut views: Vec<_> = this.fleet().tokens().map(view).collect();
+    let mut views: Vec<_> = this.cluster().tokens().map(view).collect();
     views.sort_by(|a, b| (b.expires, &a.token).cmp(&(a.expires, &b.token)));
     views
 }

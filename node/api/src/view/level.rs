@@ -2,7 +2,7 @@
 
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
-use baton_protocol::node::{Node, Outlook};
+use baton_protocol::node::{LevelOutlook, Node};
 use serde::{Deserialize, Serialize};
 
 use super::words::{by_name, named};
@@ -104,24 +104,25 @@ impl LevelView {
 
 /// Returns the level as this node sees it. Only the leader knows who is behind.
 pub fn level(this: &Node, now: Instant) -> LevelView {
-    let (mesh, highest) = (this.fleet().level(), this.config().level);
+    let (mesh, highest) = (this.cluster().level(), this.config().level);
     let names = |nodes: Vec<NodeId>| {
-        let mut names: Vec<_> = nodes.into_iter().map(|node| this.fleet().called(node)).collect();
+        let mut names: Vec<_> =
+            nodes.into_iter().map(|node| this.cluster().node_name(node)).collect();
         names.sort_by(|a, b| by_name(a, b));
         names
     };
-    let Outlook { behind, unknown, rises_at } = this.level_outlook(now).unwrap_or_default();
+    let LevelOutlook { behind, unknown, rises_at } = this.level_outlook(now).unwrap_or_default();
     let is_upgrading =
-        |node: &NodeId| this.fleet().maintenance_of(*node).is_some_and(|it| it.is_upgrade());
+        |node: &NodeId| this.cluster().maintenance_of(*node).is_some_and(|it| it.is_upgrade());
     LevelView {
         mesh: mesh.0,
         highest: highest.0,
         waiting: mesh.features_up_to(highest).into_iter().map(str::to_owned).collect(),
         behind: names(behind),
         unknown: names(unknown),
-        upgrading: names(this.fleet().members().keys().copied().filter(is_upgrading).collect()),
+        upgrading: names(this.cluster().members().keys().copied().filter(is_upgrading).collect()),
         rises_at: rises_at.map(|at| at.0),
-        too_old: names(this.too_old().collect()),
+        too_old: names(this.outdated_members().collect()),
         stopped_at: this.replica().stopped_at().map(|(index, _)| index.0),
     }
 }

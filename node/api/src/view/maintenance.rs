@@ -5,11 +5,11 @@ use core::fmt;
 use baton_base::id::{MaintenanceId, NodeId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::agent::report::{Condition, ServiceReport, left_open_in_words};
+use baton_rollout::agent::report::{ServiceCondition, ServiceReport, describe_left_open};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::maintenance::{Maintenance, MaintenanceKind, WorkState};
 use baton_rollout::coordinator::Coordinator;
 use baton_rollout::coordinator::maintenance::judge;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::maintenance::{Maintenance, MaintenanceKind, WorkState};
 use serde::{Deserialize, Serialize};
 
 /// Maintenance of one server.
@@ -47,7 +47,7 @@ pub struct MaintenanceView {
 impl MaintenanceView {
     /// Returns whether the work replaces baton itself.
     pub fn is_upgrade(&self) -> bool {
-        MaintenanceKind::of(self.kind, &self.work) == MaintenanceKind::Upgrade
+        MaintenanceKind::resolve(self.kind, &self.work) == MaintenanceKind::Upgrade
     }
 }
 
@@ -125,54 +125,55 @@ impl fmt::Display for MaintenanceState {
 
 /// Returns all maintenance, the oldest first.
 pub fn maintenance(this: &Node, now: Instant) -> Vec<MaintenanceView> {
-    let fleet = this.fleet();
-    let permitted = fleet.permits().values().filter_map(|it| Some((it.node, it.maintenance()?)));
-    let waiting = fleet.waiting().iter().map(|(node, request)| (*node, request));
+    let cluster = this.cluster();
+    let permitted = cluster.permits().values().filter_map(|it| Some((it.node, it.maintenance()?)));
+    let waiting = cluster.waiting_maintenance().iter().map(|(node, request)| (*node, request));
     let mut all: Vec<_> = permitted.chain(waiting).collect();
     all.sort_by_key(|(_, maintenance)| maintenance.id);
-    let view = |(node, maintenance)| view(fleet, this.coordinator(), now, node, maintenance);
+    let view = |(node, maintenance)| view(cluster, this.coordinator(), now, node, maintenance);
     all.into_iter().map(view).collect()
 }
 
 fn view(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     leader: Option<&Coordinator>,
     now: Instant,
     node: NodeId,
     maintenance: &Maintenance,
 ) -> MaintenanceView {
-    let permit = fleet.permit_of(node).filter(|permit| permit.maintenance().is_some());
+    let permit = cluster.permit_of(node).filter(|permit| permit.maintenance().is_some());
     let begun = permit.filter(|permit| permit.has_begun());
-    let report = leader.and_then(|leader| leader.evidence().fresh(now, fleet, node));
+    let report = leader.and_then(|leader| leader.reports().fresh_report(now, cluster, node));
     let is_drained = report.and_then(|it| it.out_under) == begun.map(|it| it.id);
     let is_out = begun.is_some() && (is_drained || maintenance.is_upgrade());
     let (state, reason) = match &maintenance.state {
         WorkState::Failed { reason } => (MaintenanceState::Failed, Some(reason.clone())),
         WorkState::Succeeded | WorkState::Returned => {
-            (MaintenanceState::Returning, leader.and_then(|it| unready(fleet, it, now, node)))
+            (MaintenanceState::Returning, leader.and_then(|it| unready(cluster, it, now, node)))
         }
         WorkState::Open if is_out => {
             let services = report.into_iter().flat_map(|it| it.services.values());
             let left_open = services.filter_map(|it| it.condition.left_open());
-            (MaintenanceState::Out, left_open.reduce(u32::saturating_add).map(left_open_in_words))
+            (MaintenanceState::Out, left_open.reduce(u32::saturating_add).map(describe_left_open))
         }
         WorkState::Open if begun.is_some() => {
-            (MaintenanceState::Draining, leader.and_then(|it| unready(fleet, it, now, node)))
+            (MaintenanceState::Draining, leader.and_then(|it| unready(cluster, it, now, node)))
         }
         WorkState::Open => {
-            let judged = leader.map(|it| judge(now, fleet, it.evidence(), node, maintenance));
+            let judged = leader.map(|it| judge(now, cluster, it.reports(), node, maintenance));
             (MaintenanceState::Waiting, judged.and_then(Result::err))
         }
     };
-    let is_undrained = |it: &ServiceReport| matches!(it.condition, Condition::Undrained { .. });
+    let is_undrained =
+        |it: &ServiceReport| matches!(it.condition, ServiceCondition::Undrained { .. });
     MaintenanceView {
         id: maintenance.id,
-        node: fleet.called(node),
+        node: cluster.node_name(node),
         work: maintenance.work.clone(),
         kind: Some(maintenance.kind()),
         person: maintenance.person.clone(),
         permit: permit.map(|permit| permit.id.to_string()),
-        end: fleet.end_of_maintenance(node),
+        end: cluster.end_maintenance_hint(node),
         reboots: maintenance.ends_boot.is_some(),
         state,
         overdue: state == MaintenanceState::Draining
@@ -182,19 +183,24 @@ fn view(
 }
 
 /// Describes the services of `node` that are not in use.
-fn unready(fleet: &Fleet, leader: &Coordinator, now: Instant, node: NodeId) -> Option<String> {
-    let evidence = leader.evidence();
-    if evidence.fresh(now, fleet, node).is_none() {
-        return Some(format!("{} is silent", fleet.called(node)));
+fn unready(
+    cluster: &ClusterState,
+    leader: &Coordinator,
+    now: Instant,
+    node: NodeId,
+) -> Option<String> {
+    let evidence = leader.reports();
+    if evidence.fresh_report(now, cluster, node).is_none() {
+        return Some(format!("{} is silent", cluster.node_name(node)));
     }
-    let groups = fleet.groups().iter().filter(|(_, group)| group.counts(node));
-    let unready = groups.filter(|(group, _)| !evidence.is_available(now, fleet, group, node));
+    let groups = cluster.groups().iter().filter(|(_, group)| group.counts(node));
+    let unready = groups.filter(|(group, _)| !evidence.is_available(now, cluster, group, node));
     let describe = |(group, _)| {
-        let service = evidence.service(now, fleet, group, node).map(|service| &service.condition);
-        let refusal = evidence.refusal(now, fleet, group, node);
-        let refusal = refusal.filter(|_| service.is_some_and(Condition::is_available));
+        let service = evidence.service(now, cluster, group, node).map(|service| &service.condition);
+        let refusal = evidence.describe_exclusion(now, cluster, group, node);
+        let refusal = refusal.filter(|_| service.is_some_and(ServiceCondition::is_available));
         let complaint =
-            refusal.unwrap_or_else(|| evidence.service_complaint(now, fleet, group, node));
+            refusal.unwrap_or_else(|| evidence.describe_service(now, cluster, group, node));
         format!("{group}: {complaint}")
     };
     let unready: Vec<_> = unready.map(describe).collect();

@@ -8,9 +8,9 @@ use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_mesh::trust::certificate::{MemberRole, ServerRights};
 use baton_protocol::node::Node;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::roster::Member;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::roster::Member;
 use serde::{Deserialize, Serialize};
 
 use super::group::{GroupView, groups, is_quarantined};
@@ -179,40 +179,41 @@ pub struct NodeView {
 
 /// Returns the mesh.
 pub fn status(this: &Node, now: Instant) -> Status {
-    let fleet = this.fleet();
+    let cluster = this.cluster();
     let there_twice = this.coordinator().map(|coordinator| {
-        let twice = |node: &&NodeId| coordinator.evidence().is_double(now, **node);
-        fleet.members().keys().filter(twice).map(|node| fleet.called(*node)).collect()
+        let twice = |node: &&NodeId| coordinator.reports().is_duplicated(now, **node);
+        cluster.members().keys().filter(twice).map(|node| cluster.node_name(*node)).collect()
     });
-    let voters: Vec<_> = fleet.voters().voters.values().map(|node| fleet.called(*node)).collect();
+    let voters: Vec<_> =
+        cluster.voters().voters.values().map(|node| cluster.node_name(*node)).collect();
     Status {
-        mesh: fleet.mesh().map(|(_, name)| name.to_string()),
+        mesh: cluster.mesh().map(|(_, name)| name.to_string()),
         id: this.id().to_string(),
-        node: fleet.members().get(&this.id()).map(|member| member.name.to_string()),
-        members: fleet.members().len(),
+        node: cluster.members().get(&this.id()).map(|member| member.name.to_string()),
+        members: cluster.members().len(),
         connected: this.connected().count() + 1,
-        leader: this.leader().map(|node| fleet.called(node)),
+        leader: this.leader().map(|node| cluster.node_name(node)),
         voters_to_spare: voters.len().saturating_sub(1) / 2,
         voters,
         there_twice,
         unreachable: Vec::new(),
         refused: None,
-        refused_groups: this.refused_groups().iter().map(crate::with_todays_names).collect(),
-        uncleared: fleet
-            .uncleared_groups()
+        refused_groups: this.group_rejections().iter().map(crate::with_todays_names).collect(),
+        uncleared: cluster
+            .pending_group_removals()
             .map(|(name, left)| {
-                (name.to_string(), left.iter().map(|it| fleet.called(*it)).collect_set())
+                (name.to_string(), left.iter().map(|it| cluster.node_name(*it)).collect_set())
             })
             .collect_map(),
-        applied: fleet.applied().0,
-        has_left: fleet.has_left(this.id()),
+        applied: cluster.applied().0,
+        has_left: cluster.has_left(this.id()),
         log_floor: this.log_floor().0,
         level: Some(level(this, now)),
         maintenance: maintenance(this, now),
         followers: Vec::new(),
         silent: this.coordinator().map(|leader| {
-            let silent = leader.evidence().silent(now, fleet).into_iter();
-            silent.map(|it| fleet.called(it.node)).collect_set().into_iter().collect()
+            let silent = leader.reports().unreachable_members(now, cluster).into_iter();
+            silent.map(|it| cluster.node_name(it.node)).collect_set().into_iter().collect()
         }),
         spreading: spreading(this, now),
         undelivered: Vec::new(),
@@ -229,10 +230,10 @@ pub fn status(this: &Node, now: Instant) -> Status {
 /// Returns those of the `failed` addresses, each with its reason, whose nodes have no other connection to this
 /// node.
 pub fn unreachable(this: &Node, failed: Vec<(String, String)>) -> Vec<UnreachableView> {
-    let (fleet, connected): (_, BTreeSet<_>) = (this.fleet(), this.connected().collect_set());
+    let (cluster, connected): (_, BTreeSet<_>) = (this.cluster(), this.connected().collect_set());
     let owner = |address: &str| {
         let has = |member: &Member| member.addresses.iter().any(|it| it.as_str() == address);
-        fleet.members().iter().find(|(_, member)| has(member)).map(|(node, _)| *node)
+        cluster.members().iter().find(|(_, member)| has(member)).map(|(node, _)| *node)
     };
     let view = |(address, reason): (String, String)| {
         let owner = owner(&address);
@@ -240,7 +241,7 @@ pub fn unreachable(this: &Node, failed: Vec<(String, String)>) -> Vec<Unreachabl
             Some(node) => node != this.id() && !connected.contains(&node),
             None => connected.is_empty(),
         };
-        let node = owner.map(|node| fleet.called(node));
+        let node = owner.map(|node| cluster.node_name(node));
         needed.then_some(UnreachableView { address, node, reason })
     };
     failed.into_iter().filter_map(view).collect()
@@ -248,7 +249,7 @@ pub fn unreachable(this: &Node, failed: Vec<(String, String)>) -> Vec<Unreachabl
 
 /// Returns the members.
 pub fn nodes(this: &Node) -> Vec<NodeView> {
-    let fleet = this.fleet();
+    let cluster = this.cluster();
     let connected = this.connected().collect_set();
     let view = |(node, member): (&NodeId, &Member)| NodeView {
         name: member.name.to_string(),
@@ -257,18 +258,18 @@ pub fn nodes(this: &Node) -> Vec<NodeView> {
         zone: member.zone.as_ref().map(ToString::to_string),
         addresses: member.addresses.iter().map(ToString::to_string).collect(),
         rights: member.rights.clone(),
-        votes: fleet.votes(*node),
+        votes: cluster.is_voter(*node),
         connected: *node == this.id() || connected.contains(node),
-        groups: groups_with(fleet, |group| group.members.contains_key(node)),
-        quarantined_in: groups_with(fleet, |group| is_quarantined(group, *node)),
-        maintenance: fleet.describe_maintenance(*node),
+        groups: groups_with(cluster, |group| group.members.contains_key(node)),
+        quarantined_in: groups_with(cluster, |group| is_quarantined(group, *node)),
+        maintenance: cluster.describe_maintenance(*node),
     };
-    let mut nodes: Vec<_> = fleet.members().iter().map(view).collect();
+    let mut nodes: Vec<_> = cluster.members().iter().map(view).collect();
     nodes.sort_by(|a, b| super::words::by_name(&a.name, &b.name));
     nodes
 }
 
-fn groups_with(fleet: &Fleet, condition: impl Fn(&Group) -> bool) -> Vec<String> {
-    let groups = fleet.groups().iter().filter(|(_, group)| condition(group));
+fn groups_with(cluster: &ClusterState, condition: impl Fn(&Group) -> bool) -> Vec<String> {
+    let groups = cluster.groups().iter().filter(|(_, group)| condition(group));
     groups.map(|(name, _)| name.to_string()).collect()
 }

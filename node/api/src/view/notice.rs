@@ -1,6 +1,6 @@
 //! Notices: what is wrong, what is happening, and what a person should know. The rules are in `monitor/rules/`.
 
-use baton_rollout::coordinator::users::Trouble;
+use baton_rollout::coordinator::user_impact::Trouble;
 use serde::{Deserialize, Serialize};
 
 use super::{Status, named};

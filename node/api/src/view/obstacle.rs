@@ -6,8 +6,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::agent::report::Condition;
-use baton_rollout::fleet::group::{Group, Standing};
+use baton_rollout::agent::report::ServiceCondition;
+use baton_rollout::cluster::group::{Group, MemberState};
 use serde::{Deserialize, Serialize};
 
 /// Reason why a new member does not serve.
@@ -39,20 +39,20 @@ pub(super) fn obstacles(
     now: Instant,
     (name, group): (&GroupName, &Group),
 ) -> BTreeMap<String, Obstacle> {
-    let fleet = this.fleet();
+    let cluster = this.cluster();
     let obstacle = |node: NodeId| {
-        let evidence = this.coordinator()?.evidence();
-        if let Some(cause) = evidence.out_of_reach(now, fleet, name, node) {
+        let evidence = this.coordinator()?.reports();
+        if let Some(cause) = evidence.describe_failed_check(now, cluster, name, node) {
             return Some(Obstacle { cause, outlook: Outlook::Failing });
         }
-        let service = evidence.service(now, fleet, name, node)?;
+        let service = evidence.service(now, cluster, name, node)?;
         let outlook = match service.condition {
-            Condition::Moving { .. } => Outlook::Starting,
-            Condition::Unready { .. } if !service.visit.is_unreached => Outlook::Failing,
+            ServiceCondition::Moving { .. } => Outlook::Starting,
+            ServiceCondition::Unready { .. } if !service.visit.is_unreached => Outlook::Failing,
             _ => Outlook::GivenUp,
         };
         Some(Obstacle { cause: service.condition.cause()?.to_owned(), outlook })
     };
-    let new = group.members.iter().filter(|(_, it)| it.standing == Standing::New);
-    new.filter_map(|(node, _)| Some((fleet.called(*node), obstacle(*node)?))).collect_map()
+    let new = group.members.iter().filter(|(_, it)| it.standing == MemberState::New);
+    new.filter_map(|(node, _)| Some((cluster.node_name(*node), obstacle(*node)?))).collect_map()
 }

@@ -7,10 +7,10 @@ use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
 use baton_mesh::trust::certificate::MemberRole;
 use baton_protocol::node::Node;
-use baton_rollout::agent::report::{Condition, Report};
-use baton_rollout::fleet::group::{Group, Standing};
-use baton_rollout::fleet::permit::Purpose;
-use baton_rollout::fleet::roster::Member;
+use baton_rollout::agent::report::{HealthReport, ServiceCondition};
+use baton_rollout::cluster::group::{Group, MemberState};
+use baton_rollout::cluster::permit::PermitPurpose;
+use baton_rollout::cluster::roster::Member;
 use serde::{Deserialize, Serialize};
 
 use super::{AuditView, GroupView, PastRollout, Status, audit, past_rollouts, status};
@@ -132,7 +132,7 @@ impl Overview {
 
 /// Returns the overview, as far as this node knows it. Only the leader knows the state of the services.
 pub fn overview(this: &Node, now: Instant) -> Overview {
-    let groups = this.fleet().groups().keys();
+    let groups = this.cluster().groups().keys();
     let mut history: Vec<_> = groups.filter_map(|it| past_rollouts(this, it)).flatten().collect();
     history.sort_by_key(|rollout| Reverse(rollout.created_at));
     history.truncate(LATEST_MAX);
@@ -143,7 +143,7 @@ pub fn overview(this: &Node, now: Instant) -> Overview {
 /// Returns all members, by name.
 pub fn servers(this: &Node, now: Instant) -> Vec<ServerView> {
     let view = |(node, member): (&NodeId, &Member)| {
-        let groups = this.fleet().groups().iter();
+        let groups = this.cluster().groups().iter();
         ServerView {
             name: member.name.to_string(),
             zone: member.zone.as_ref().map(ToString::to_string),
@@ -151,7 +151,7 @@ pub fn servers(this: &Node, now: Instant) -> Vec<ServerView> {
             services: groups.filter_map(|group| service(this, now, group, *node)).collect(),
         }
     };
-    let mut servers: Vec<_> = this.fleet().members().iter().map(view).collect();
+    let mut servers: Vec<_> = this.cluster().members().iter().map(view).collect();
     // With the length first, web2 comes before web10.
     servers.sort_by_cached_key(|it| {
         let stem = it.name.trim_end_matches(|c: char| c.is_ascii_digit());
@@ -166,15 +166,16 @@ fn service(
     (name, group): (&GroupName, &Group),
     node: NodeId,
 ) -> Option<ServiceView> {
-    let (fleet, member) = (this.fleet(), group.members.get(&node)?);
-    let evidence = this.coordinator().map(|leader| leader.evidence());
+    let (cluster, member) = (this.cluster(), group.members.get(&node)?);
+    let evidence = this.coordinator().map(|leader| leader.reports());
     let state = service_state(this, now, (name, group), node);
     let has_reason = !matches!(state, ServiceState::Serving | ServiceState::Silent);
-    let detail =
-        evidence.filter(|_| has_reason).map(|it| it.reason_for_absence(now, fleet, name, node));
-    let fetched = |report: &Report| {
+    let detail = evidence
+        .filter(|_| has_reason)
+        .map(|it| it.unavailability_reason(now, cluster, name, node));
+    let fetched = |report: &HealthReport| {
         let of_service = |release| {
-            let known = fleet.releases().get(release);
+            let known = cluster.releases().get(release);
             known.is_some_and(|it| Some(&it.header.service) == group.service.as_ref())
         };
         let (_, thousandths) = report.fetching.iter().find(|(release, _)| of_service(*release))?;
@@ -183,13 +184,15 @@ fn service(
     Some(ServiceView {
         group: name.to_string(),
         version: super::rollout::served_version(
-            fleet,
+            cluster,
             member,
-            evidence.and_then(|evidence| evidence.service(now, fleet, name, node)),
+            evidence.and_then(|evidence| evidence.service(now, cluster, name, node)),
         ),
         state,
         detail: detail.and_then(|text| text.lines().next().map(str::to_owned)),
-        fetched_percent: evidence.and_then(|it| it.fresh(now, fleet, node)).and_then(fetched),
+        fetched_percent: evidence
+            .and_then(|it| it.fresh_report(now, cluster, node))
+            .and_then(fetched),
     })
 }
 
@@ -200,26 +203,28 @@ pub(super) fn service_state(
     (name, group): (&GroupName, &Group),
     node: NodeId,
 ) -> ServiceState {
-    let fleet = this.fleet();
-    let evidence = this.coordinator().map(|leader| leader.evidence());
-    let purpose = fleet.permit_in(name, node).map(|permit| &permit.purpose);
-    if group.members.get(&node).is_some_and(|it| it.standing == Standing::Quarantined) {
+    let cluster = this.cluster();
+    let evidence = this.coordinator().map(|leader| leader.reports());
+    let purpose = cluster.permit_in(name, node).map(|permit| &permit.purpose);
+    if group.members.get(&node).is_some_and(|it| it.standing == MemberState::Quarantined) {
         return ServiceState::Quarantined;
     }
-    if matches!(purpose, Some(Purpose::Maintenance(_))) {
+    if matches!(purpose, Some(PermitPurpose::Maintenance(_))) {
         return ServiceState::Maintenance;
     }
     let Some(evidence) = evidence else { return ServiceState::Unknown };
-    let Some(report) = evidence.fresh(now, fleet, node) else { return ServiceState::Silent };
-    if matches!(purpose, Some(Purpose::Rollout(step)) if step.group == *name) {
+    let Some(report) = evidence.fresh_report(now, cluster, node) else {
+        return ServiceState::Silent;
+    };
+    if matches!(purpose, Some(PermitPurpose::Rollout(step)) if step.group == *name) {
         return ServiceState::Updating;
     }
     match report.services.get(name).map(|service| &service.condition) {
-        _ if evidence.is_in_use(now, fleet, (name, group), node) => ServiceState::Serving,
-        Some(Condition::Settling | Condition::Unseen | Condition::Moving { .. }) => {
-            ServiceState::Starting
-        }
-        None | Some(Condition::Absent) if !group.counts(node) => ServiceState::Empty,
+        _ if evidence.is_in_use(now, cluster, (name, group), node) => ServiceState::Serving,
+        Some(
+            ServiceCondition::Settling | ServiceCondition::Unseen | ServiceCondition::Moving { .. },
+        ) => ServiceState::Starting,
+        None | Some(ServiceCondition::Absent) if !group.counts(node) => ServiceState::Empty,
         _ => ServiceState::Down,
     }
 }

@@ -1,8 +1,8 @@
 //! Open permits.
 
 use baton_protocol::node::Node;
-use baton_rollout::fleet::maintenance::WorkState;
-use baton_rollout::fleet::permit::{Permit, PermitKind, Purpose};
+use baton_rollout::cluster::maintenance::WorkState;
+use baton_rollout::cluster::permit::{Permit, PermitKind, PermitPurpose};
 use serde::{Deserialize, Serialize};
 
 /// Open permit.
@@ -61,23 +61,23 @@ pub enum PurposeView {
 
 /// Returns the open permits.
 pub fn permits(this: &Node) -> Vec<PermitView> {
-    let fleet = this.fleet();
+    let cluster = this.cluster();
     let view = |permit: &Permit| {
         let (purpose, failure) = match &permit.purpose {
-            Purpose::Rollout(step) => {
-                let (group, version) = (step.group.to_string(), fleet.version_of(step.release));
+            PermitPurpose::Rollout(step) => {
+                let (group, version) = (step.group.to_string(), cluster.version_of(step.release));
                 let is_switch = step.kind == PermitKind::Repair
-                    && fleet.groups().get(&step.group).is_some_and(|it| it.switches_files);
+                    && cluster.groups().get(&step.group).is_some_and(|it| it.switches_files);
                 let purpose = PurposeView::Rollout { group, version, kind: step.kind, is_switch };
                 (purpose, step.failure.clone())
             }
-            Purpose::Task(run) => {
-                let (group, version) = (run.group.to_string(), fleet.version_of(run.release));
+            PermitPurpose::Task(run) => {
+                let (group, version) = (run.group.to_string(), cluster.version_of(run.release));
                 (PurposeView::Task { group, version, task: run.name.to_string() }, None)
             }
-            Purpose::Maintenance(it) => {
+            PermitPurpose::Maintenance(it) => {
                 let (work, person) = (it.work.clone(), it.person.clone());
-                let state = fleet.describe_maintenance(permit.node).unwrap_or_default();
+                let state = cluster.describe_maintenance(permit.node).unwrap_or_default();
                 let failure = match &it.state {
                     WorkState::Failed { reason } => Some(reason.clone()),
                     _ => None,
@@ -85,8 +85,8 @@ pub fn permits(this: &Node) -> Vec<PermitView> {
                 (PurposeView::Maintenance { work, person, state }, failure)
             }
         };
-        let (id, node) = (permit.id.to_string(), fleet.called(permit.node));
+        let (id, node) = (permit.id.to_string(), cluster.node_name(permit.node));
         PermitView { id, node, purpose, begun: permit.has_begun(), failure }
     };
-    fleet.permits().values().map(view).collect()
+    cluster.permits().values().map(view).collect()
 }

@@ -9,19 +9,19 @@ use baton_base::id::{GateName, GroupName, NodeId, ReleaseId, ServiceName};
 use baton_base::level::Level;
 use baton_base::time::{Instant, UnixTime};
 use baton_protocol::node::Node;
-use baton_rollout::agent::balancer::AgentLink;
+use baton_rollout::agent::balancer::AgentCheckState;
 use baton_rollout::agent::report::MemoryShortage;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::command::{Direction, NewRollout};
-use baton_rollout::fleet::event::Refusal;
-use baton_rollout::fleet::group::{Group, Standing};
-use baton_rollout::fleet::policy::{CapError, Strategy};
-use baton_rollout::fleet::rollout::{Rollout, RolloutPhase};
-use baton_rollout::fleet::task::{Task, TaskOutcome};
-use baton_rollout::released_text::{self, NO_READER};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::command::{NewRollout, RolloutDirection};
+use baton_rollout::cluster::event::CommandRejection;
+use baton_rollout::cluster::group::{Group, MemberState};
+use baton_rollout::cluster::policy::{CapError, RolloutStrategy};
+use baton_rollout::cluster::rollout::{Rollout, RolloutPhase};
+use baton_rollout::cluster::task::{RolloutTask, TaskOutcome};
+use baton_rollout::legacy_text::{self, NO_BALANCER};
 use baton_rollout::slot::SideBySide;
 use baton_spec::service::ServiceSpec;
-use baton_spec::task::TaskTitle;
+use baton_spec::task::TaskSummary;
 use serde::{Deserialize, Serialize};
 
 use super::find_release;
@@ -74,7 +74,7 @@ pub struct Plan {
     pub current: Vec<String>,
     /// Tasks that would run.
     #[serde(default)]
-    pub tasks: Vec<TaskTitle>,
+    pub tasks: Vec<TaskSummary>,
     /// Stages; empty if the release goes everywhere without a pause.
     #[serde(default)]
     pub stages: Vec<PlannedStage>,
@@ -164,13 +164,13 @@ impl Plan {
     #[must_use]
     pub fn for_release(mut self, traits: Option<ReleaseTraits>) -> Self {
         if traits.is_some_and(|it| it.is_files || it.has_balancer_delay) {
-            self.warnings.retain(|it| !released_text::lacks_balancer(it));
+            self.warnings.retain(|it| !legacy_text::is_missing_balancer(it));
         }
         match traits.map(|it| it.is_files) {
             Some(true) => self.is_files = true,
             Some(false) if self.only_switches && !self.restarts.is_empty() => {
                 (self.limit, self.blocked) =
-                    (None, Some(CapError::Alone.to_string().replace("GROUP", &self.group)));
+                    (None, Some(CapError::SingleServer.to_string().replace("GROUP", &self.group)));
             }
             Some(false) | None => {}
         }
@@ -199,7 +199,7 @@ pub enum Planned {
     /// Registered release, by its version or id. If the group had it earlier, the group goes back to it.
     NewOrEarlier(String),
     /// New release of this service, with these tasks.
-    New(ServiceName, Vec<TaskTitle>),
+    New(ServiceName, Vec<TaskSummary>),
 }
 
 /// Previews a rollout on a group. Changes nothing.
@@ -213,8 +213,8 @@ pub fn plan(
     planned: &Planned,
     allow_downtime: bool,
 ) -> Result<Plan, String> {
-    let fleet = this.fleet();
-    let group = fleet.groups().get(group_name).ok_or_else(|| {
+    let cluster = this.cluster();
+    let group = cluster.groups().get(group_name).ok_or_else(|| {
         format!("there is no group {group_name}; to list the groups: baton group list. To make one: baton group create. After a change of node.toml: baton config reload")
     })?;
     let consented = allow_downtime.then(|| with_consent(this, now, group));
@@ -237,16 +237,17 @@ pub fn plan(
     let window = group.freeze_at(UnixTime(since_1970().as_secs())).filter(|_| !is_known);
     let mut plan = Plan {
         group: group_name.to_string(),
-        version: release.map(|release| fleet.version_of(release)),
-        previous: group.stable.map(|release| fleet.version_of(release)),
+        version: release.map(|release| cluster.version_of(release)),
+        previous: group.stable.map(|release| cluster.version_of(release)),
         installs: Vec::new(),
         restarts: Vec::new(),
         is_files: false,
-        only_switches: group.switches_files && group.limit(fleet.level()) == Err(CapError::Alone),
+        only_switches: group.switches_files
+            && group.limit(cluster.level()) == Err(CapError::SingleServer),
         side_by_side: Vec::new(),
         keep_seconds: switches.then_some(group.policy.keep.as_secs()),
         current: Vec::new(),
-        tasks: tasks(fleet, group, planned, release),
+        tasks: tasks(cluster, group, planned, release),
         stages: if in_stages { stages(group) } else { Vec::new() },
         soak_seconds: group.policy.soak.as_secs(),
         gates: if in_stages || (switches && !is_known) {
@@ -255,7 +256,7 @@ pub fn plan(
             Vec::new()
         },
         max_unavailable: group.policy.max_unavailable.to_string(),
-        limit: group.planned_limit(fleet.level()).ok(),
+        limit: group.planned_limit(cluster.level()).ok(),
         took_seconds: took_seconds(group),
         unavailable: None,
         starting: Vec::new(),
@@ -263,50 +264,54 @@ pub fn plan(
         variables: Vec::new(),
         lost_data: Vec::new(),
         without_effect: Vec::new(),
-        tasks_since: release.and_then(|it| fleet.tasks_since(group, it)),
+        tasks_since: release.and_then(|it| cluster.describe_tasks_since(group, it)),
         unfit: BTreeMap::new(),
         discarded: None,
         blocked: None,
         is_provisional: false,
-        conflict: fleet
-            .rollout_in_the_way(group, release)
+        conflict: cluster
+            .conflicting_rollout(group, release)
             .map(|active| with_todays_names(active.conflict())),
         share_obstacle: None,
         deleted: release.and_then(|release| deleted(this, now, group, release)),
-        frozen: window
-            .map(|window| Refusal::Frozen { group: group_name.clone(), window }.to_string()),
+        frozen: window.map(|window| {
+            CommandRejection::Frozen { group: group_name.clone(), window }.to_string()
+        }),
         warnings: balancer_warnings(this, now, group_name, group),
     };
     // The release in service brings waiting settings by a restart.
     let renews = release == group.stable && group.needs_new_settings();
     for (node, member) in group.members.iter() {
         let list = match member.standing {
-            Standing::New => &mut plan.installs,
-            Standing::Counted if release.is_some() && member.running == release && !renews => {
+            MemberState::New => &mut plan.installs,
+            MemberState::Counted if release.is_some() && member.running == release && !renews => {
                 &mut plan.current
             }
-            Standing::Counted => {
-                plan.side_by_side.extend(member.ports.side_by_side.map(|_| fleet.called(*node)));
+            MemberState::Counted => {
+                plan.side_by_side
+                    .extend(member.ports.side_by_side.map(|_| cluster.node_name(*node)));
                 plan.warnings.extend(memory_warning(this, now, group_name, *node));
                 &mut plan.restarts
             }
-            Standing::Quarantined | Standing::Absent => continue,
+            MemberState::Quarantined | MemberState::Absent => continue,
         };
-        list.push(fleet.called(*node));
+        list.push(cluster.node_name(*node));
     }
     for list in [&mut plan.installs, &mut plan.restarts, &mut plan.side_by_side, &mut plan.current]
     {
         list.sort();
     }
     if let Some(coordinator) = this.coordinator() {
-        let mut unavailable = coordinator.evidence().unavailable(now, fleet, group_name, group);
+        let mut unavailable = coordinator.reports().unavailable(now, cluster, group_name, group);
         unavailable.retain(|node| {
-            !coordinator.evidence().is_in_use(now, fleet, (group_name, group), *node)
+            !coordinator.reports().is_in_use(now, cluster, (group_name, group), *node)
         });
-        let service = |node| coordinator.evidence().service(now, fleet, group_name, node);
+        let service = |node| coordinator.reports().service(now, cluster, group_name, node);
         let starts = |node: &&NodeId| service(**node).is_some_and(|it| it.condition.is_starting());
-        plan.starting = unavailable.iter().filter(starts).map(|node| fleet.called(*node)).collect();
-        plan.unavailable = Some(unavailable.into_iter().map(|node| fleet.called(node)).collect());
+        plan.starting =
+            unavailable.iter().filter(starts).map(|node| cluster.node_name(*node)).collect();
+        plan.unavailable =
+            Some(unavailable.into_iter().map(|node| cluster.node_name(node)).collect());
         let kept = group.present().filter_map(service).flat_map(|it| &it.files.persist);
         let kept = kept.filter(|_| group.present().count() > 1).collect_set();
         plan.warnings.extend(single_migration(&plan.tasks, &kept));
@@ -314,8 +319,8 @@ pub fn plan(
     }
     if let Some(coordinator) = this.coordinator().filter(|_| in_stages) {
         let advice =
-            fleet.hotfix_advice((group_name, group), release, |node| is_silent(this, now, node));
-        let obstacle = coordinator.evidence().share_obstacle(now, fleet, group_name, group);
+            cluster.hotfix_advice((group_name, group), release, |node| is_silent(this, now, node));
+        let obstacle = coordinator.reports().traffic_share_blocker(now, cluster, group_name, group);
         plan.share_obstacle = obstacle.map(|obstacle| advice.unwrap_or(obstacle));
         plan.warnings.extend(foreign_cookie(this, now, group_name, group));
     }
@@ -325,7 +330,7 @@ pub fn plan(
     plan.blocked = (!obstacles.is_empty()).then(|| obstacles.join("; "));
     plan.is_provisional = plan.deleted.is_some()
         || this.coordinator().is_none_or(|leader| {
-            let is_silent = |node| leader.evidence().fresh(now, fleet, node).is_none();
+            let is_silent = |node| leader.reports().fresh_report(now, cluster, node).is_none();
             plan.blocked.is_some()
                 && group.counted().chain(group.watchers.iter().copied()).any(is_silent)
         });
@@ -340,10 +345,10 @@ fn with_consent(this: &Node, now: Instant, group: &Group) -> Group {
         if group.can_spare_one()
             && let Some(member) = Arc::make_mut(&mut group.members).get_mut(&node)
         {
-            member.standing = Standing::Absent;
+            member.standing = MemberState::Absent;
         }
     }
-    if group.policy.strategy == Strategy::Canary && group.counted().count() == 1 {
+    if group.policy.strategy == RolloutStrategy::Canary && group.counted().count() == 1 {
         group.policy.stages = vec![100];
     }
     group
@@ -352,11 +357,11 @@ fn with_consent(this: &Node, now: Instant, group: &Group) -> Group {
 /// Returns whether this node leads, and has no recent report of a server.
 fn is_silent(this: &Node, now: Instant, node: NodeId) -> bool {
     this.coordinator()
-        .is_some_and(|leader| leader.evidence().fresh(now, this.fleet(), node).is_none())
+        .is_some_and(|leader| leader.reports().fresh_report(now, this.cluster(), node).is_none())
 }
 
 /// Names a task that runs on one server, although each server has a database of its own among the `kept` paths.
-fn single_migration(tasks: &[TaskTitle], kept: &BTreeSet<&String>) -> Option<String> {
+fn single_migration(tasks: &[TaskSummary], kept: &BTreeSet<&String>) -> Option<String> {
     let task = tasks
         .iter()
         .find(|it| !it.each_server)
@@ -373,7 +378,7 @@ fn single_migration(tasks: &[TaskTitle], kept: &BTreeSet<&String>) -> Option<Str
 /// Returns the stages of a group's policy.
 pub(super) fn stages(group: &Group) -> Vec<PlannedStage> {
     let stage = |stage| PlannedStage {
-        servers: group.quota(stage),
+        servers: group.stage_quota(stage),
         share_of_users: group.share_of_users(stage),
     };
     (0..group.policy.stages.len()).map(stage).collect()
@@ -381,21 +386,22 @@ pub(super) fn stages(group: &Group) -> Vec<PlannedStage> {
 
 /// Returns whether the configuration of this node names a group in which the log does not have the node yet.
 pub fn is_joining(this: &Node, name: &GroupName) -> bool {
-    let group = this.fleet().groups().get(name);
+    let group = this.cluster().groups().get(name);
     let member = group.and_then(|group| group.members.get(&this.id()));
     this.config().groups.get(name).is_some_and(|ports| member.is_none_or(|it| it.ports != *ports))
 }
 
 /// Names a release of an earlier rollout that no server has any more. Another rollout would wait for it forever.
 fn deleted(this: &Node, now: Instant, group: &Group, release: ReleaseId) -> Option<String> {
-    let evidence = this.coordinator()?.evidence();
+    let evidence = this.coordinator()?.reports();
     let is_earlier =
         group.stable != Some(release) && group.rollouts.iter().any(|it| it.release == release);
-    let is_deleted = evidence.has_listened(now) && evidence.holders(release).next().is_none();
+    let is_deleted = evidence.has_waited_for_reports(now)
+        && evidence.nodes_with_release(release).next().is_none();
     (is_earlier && is_deleted).then(|| {
         format!(
             "no server has {} any more: build it again, and deploy its files with another --version",
-            this.fleet().version_of(release)
+            this.cluster().version_of(release)
         )
     })
 }
@@ -411,17 +417,17 @@ fn took_seconds(group: &Group) -> Vec<u64> {
 
 /// Returns the tasks that the rollout would run.
 fn tasks(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     group: &Group,
     planned: &Planned,
     release: Option<ReleaseId>,
-) -> Vec<TaskTitle> {
+) -> Vec<TaskSummary> {
     if let Planned::New(_, tasks) = planned {
         return tasks.clone();
     }
-    let known = release.and_then(|id| Some((id, &fleet.releases().get(&id)?.header.tasks)));
-    let tasks = known.map(|(id, titles)| group.tasks_of(id, titles)).unwrap_or_default();
-    let is_open = |task: &Task| task.outcome != Some(TaskOutcome::Succeeded);
+    let known = release.and_then(|id| Some((id, &cluster.releases().get(&id)?.header.tasks)));
+    let tasks = known.map(|(id, titles)| group.tasks_for_rollout(id, titles)).unwrap_or_default();
+    let is_open = |task: &RolloutTask| task.outcome != Some(TaskOutcome::Succeeded);
     tasks.into_iter().filter(is_open).map(|task| task.title).collect()
 }
 
@@ -433,12 +439,12 @@ fn balancer_warnings(
     group_name: &GroupName,
     group: &Group,
 ) -> Vec<String> {
-    let fleet = this.fleet();
+    let cluster = this.cluster();
     if !group.is_watched() {
         let has_hooks = |node| {
             let service = this
                 .coordinator()
-                .and_then(|it| it.evidence().service(now, fleet, group_name, node));
+                .and_then(|it| it.reports().service(now, cluster, group_name, node));
             service.is_some_and(|it| it.has_hooks)
         };
         // A server with a shared socket is never drained.
@@ -450,7 +456,7 @@ fn balancer_warnings(
             return Vec::new();
         }
         let text = format!(
-            "{NO_READER} of {group_name}: requests that reach a server during its restart fail, unless hooks or a \
+            "{NO_BALANCER} of {group_name}: requests that reach a server during its restart fail, unless hooks or a \
              balancer_delay keep them away. If HAProxy sends to {group_name}, run on its server: baton lb haproxy -g {group_name} --apply \
              /etc/haproxy/haproxy.cfg. If nginx does: baton lb nginx -g {group_name} --apply. For any other balancer: baton group create \
              {group_name} --behind ITS_ADDRESS, or let it check the health path, /{group_name} on port 7401"
@@ -458,53 +464,55 @@ fn balancer_warnings(
         return vec![text];
     }
     let Some(coordinator) = this.coordinator() else { return Vec::new() };
-    if let Some(unread) = coordinator.evidence().blindness(now, fleet, group_name, group) {
+    if let Some(unread) = coordinator.reports().read_problem(now, cluster, group_name, group) {
         return vec![unread];
     }
-    let evidence = coordinator.evidence();
+    let evidence = coordinator.reports();
     let link = |node: &NodeId| {
-        let word = evidence.traffic(now, fleet, group_name, *node)?;
+        let word = evidence.traffic(now, cluster, group_name, *node)?;
         let servers = group
             .watchers
             .iter()
-            .flat_map(|it| evidence.balanced(now, fleet, (group_name, group), *it));
+            .flat_map(|it| evidence.balancer_entries(now, cluster, (group_name, group), *it));
         let mut own =
             servers.filter(|(id, server, _)| id.node == *node && server.agent == word.agent);
         Some((
-            fleet.called(*node) + &own.next().map(|(_, it, _)| it.at()).unwrap_or_default(),
+            cluster.node_name(*node)
+                + &own.next().map(|(_, it, _)| it.address_suffix()).unwrap_or_default(),
             word.agent,
         ))
     };
     let links = group.members.keys().filter_map(link);
     let warning = |(server, link)| match link {
-        AgentLink::Works => None,
-        AgentLink::Unreachable => Some(format!(
+        AgentCheckState::Works => None,
+        AgentCheckState::Unreachable => Some(format!(
             "the balancer cannot connect to the agent-check of {server}: open its port to the balancer"
         )),
-        AgentLink::Missing => Some(format!(
+        AgentCheckState::Missing => Some(format!(
             "the balancer has no agent-check for {server}, and would go on sending to it: on its machine, \
              run baton lb haproxy -g {group_name} --apply /etc/haproxy/haproxy.cfg"
         )),
     };
-    let remarks = evidence.remarks(now, fleet, (group_name, group));
-    let remarks = remarks
-        .map(|(node, it)| format!("on {}, {}\n    {}", fleet.called(node), it.problem, it.fix));
+    let remarks = evidence.config_warnings(now, cluster, (group_name, group));
+    let remarks = remarks.map(|(node, it)| {
+        format!("on {}, {}\n    {}", cluster.node_name(node), it.problem, it.fix)
+    });
     links.filter_map(warning).chain(remarks).collect()
 }
 
 fn memory_warning(this: &Node, now: Instant, group: &GroupName, node: NodeId) -> Option<String> {
-    let service = this.coordinator()?.evidence().service(now, this.fleet(), group, node)?;
+    let service = this.coordinator()?.reports().service(now, this.cluster(), group, node)?;
     let MemoryShortage { used_mib, available_mib } = service.shortage?;
     Some(format!(
         "{} may lack memory for a second instance: the service uses up to {used_mib} MiB, and {available_mib} MiB are available",
-        this.fleet().called(node)
+        this.cluster().node_name(node)
     ))
 }
 
 /// Names a balancer whose own cookie sends more users to a canary than its share.
 fn foreign_cookie(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Option<String> {
     group.share_of_users(0)?;
-    let lb = this.coordinator()?.evidence().sticky_balancer(now, this.fleet(), name)?;
+    let lb = this.coordinator()?.reports().sticky_balancer(now, this.cluster(), name)?;
     Some(format!(
         "HAProxy on {lb} binds users to servers with `cookie`, so earlier users of a canary's server return to it, beyond \
          its share. To let baton bind them, remove that option, and on {lb}: baton lb haproxy -g {name} --apply \
@@ -521,16 +529,16 @@ fn obstacles(
     planned: &Planned,
     release: Option<ReleaseId>,
 ) -> Vec<String> {
-    let fleet = this.fleet();
+    let cluster = this.cluster();
     let mut obstacles = Vec::new();
     if this.leader().is_none() {
         obstacles.push("no quorum: too few voters reach each other (baton status)".to_owned());
     }
-    let in_the_way = fleet.rollout_in_the_way(group, release);
+    let in_the_way = cluster.conflicting_rollout(group, release);
     match (planned, in_the_way, &group.service) {
         (_, Some(active), _) => obstacles.push(active.conflict().to_string()),
         (Planned::New(service, _), None, Some(runs)) if service != runs => {
-            obstacles.push(fleet.other_service(name, runs, service).to_string());
+            obstacles.push(cluster.wrong_service_error(name, runs, service).to_string());
         }
         _ => {}
     }
@@ -538,29 +546,29 @@ fn obstacles(
         Some(release) if in_the_way.is_none() => {
             let direction = match planned {
                 Planned::NewOrEarlier(_) => group.direction_to(release),
-                _ => Direction::Forward,
+                _ => RolloutDirection::Forward,
             };
             let refusal = refusal(this, name, group, release, direction);
             obstacles.extend(refusal.map(|it| it.to_string()));
         }
         _ => {
-            obstacles.extend(group.planned_limit(fleet.level()).err().map(|it| it.to_string()));
-            obstacles.extend(fleet.blue_green_obstacle(name, group));
+            obstacles.extend(group.planned_limit(cluster.level()).err().map(|it| it.to_string()));
+            obstacles.extend(cluster.blue_green_blocker(name, group));
         }
     }
-    let goes_back = fleet.level() >= Level::FOURTH
+    let goes_back = cluster.level() >= Level::FOURTH
         && release.is_some_and(|it| group.completed.contains(&it) && group.stable != Some(it));
-    match fleet.hotfix_advice((name, group), release, |node| is_silent(this, now, node)) {
+    match cluster.hotfix_advice((name, group), release, |node| is_silent(this, now, node)) {
         _ if goes_back => {}
         Some(advice) => {
-            obstacles.retain(|obstacle| *obstacle != CapError::Alone.to_string());
+            obstacles.retain(|obstacle| *obstacle != CapError::SingleServer.to_string());
             obstacles.push(advice);
         }
         None => obstacles.extend(silent(this, now, group)),
     }
     obstacles.extend(
         balancer_obstacle(this, now, name, group)
-            .filter(|_| !goes_back || fleet.level() < Level::FIFTH),
+            .filter(|_| !goes_back || cluster.level() < Level::FIFTH),
     );
     obstacles.extend(unmeasurable_gate(this, now, name, group));
     // A version or the name of a variable may have these capitals, too.
@@ -577,8 +585,8 @@ fn refusal(
     name: &GroupName,
     group: &Group,
     release: ReleaseId,
-    direction: Direction,
-) -> Option<Refusal> {
+    direction: RolloutDirection,
+) -> Option<CommandRejection> {
     let (group_name, expected, person) = (name.clone(), group.generation, String::new());
     let new = NewRollout {
         group: group_name,
@@ -589,39 +597,40 @@ fn refusal(
         skips_guard: false,
         allow_downtime: false,
     };
-    let refusal = this.fleet().check_rollout(group, &new, UnixTime(since_1970().as_secs())).err();
-    refusal.filter(|it| !matches!(it, Refusal::Frozen { .. }))
+    let refusal = this.cluster().check_rollout(group, &new, UnixTime(since_1970().as_secs())).err();
+    refusal.filter(|it| !matches!(it, CommandRejection::Frozen { .. }))
 }
 
 /// Names a balancer that its node cannot read, or that cannot follow a shift to a second port.
 fn balancer_obstacle(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Option<String> {
     group.counted().next()?;
-    let (fleet, evidence) = (this.fleet(), this.coordinator()?.evidence());
+    let (cluster, evidence) = (this.cluster(), this.coordinator()?.reports());
     let has_second =
-        |node: &NodeId| group.members.get(node).is_some_and(|it| it.ports.has_second());
+        |node: &NodeId| group.members.get(node).is_some_and(|it| it.ports.has_second_port());
     let obstacle = || {
         group
             .counted()
             .filter(has_second)
-            .find_map(|node| evidence.balancer_obstacle(now, fleet, name, node))
+            .find_map(|node| evidence.balancer_blocker(now, cluster, name, node))
     };
-    evidence.blindness(now, fleet, name, group).or_else(obstacle)
+    evidence.read_problem(now, cluster, name, group).or_else(obstacle)
 }
 
 /// Names a gate that no server can measure. The rollout would wait for it.
 fn unmeasurable_gate(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Option<String> {
-    let (fleet, evidence) = (this.fleet(), this.coordinator()?.evidence());
+    let (cluster, evidence) = (this.cluster(), this.coordinator()?.reports());
     let mut gates = group.policy.gates.iter().filter(|gate| !gate.is_approval());
-    gates.find_map(|gate| evidence.unmeasurable(now, fleet, name, gate))
+    gates.find_map(|gate| evidence.unmeasurable_reason(now, cluster, name, gate))
 }
 
 /// Names the members that send no report, if they are as many as may be down: then no other member gets a
 /// permit.
 fn silent(this: &Node, now: Instant, group: &Group) -> Option<String> {
-    let (fleet, evidence) = (this.fleet(), this.coordinator()?.evidence());
-    let limit = group.planned_limit(fleet.level()).ok()? as usize;
-    let silent = group.counted().filter(|node| evidence.fresh(now, fleet, *node).is_none());
-    let silent: Vec<_> = silent.map(|node| fleet.called(node)).collect();
+    let (cluster, evidence) = (this.cluster(), this.coordinator()?.reports());
+    let limit = group.planned_limit(cluster.level()).ok()? as usize;
+    let silent =
+        group.counted().filter(|node| evidence.fresh_report(now, cluster, *node).is_none());
+    let silent: Vec<_> = silent.map(|node| cluster.node_name(node)).collect();
     (silent.len() >= limit.max(1)).then(|| {
         let names = silent.join(", ");
         match group.switches_files {

@@ -129,14 +129,14 @@ pub struct SeedView {
 
 /// Returns the releases in the log and those that only this node knows.
 pub fn releases(this: &Node) -> Vec<ReleaseView> {
-    let fleet = this.fleet();
-    let library = this.agent().library();
+    let cluster = this.cluster();
+    let library = this.agent().release_manager();
     let here = library.headers().map(|(signed, header)| (signed.id(), header.clone()));
-    let registered = fleet.releases().iter().map(|(id, release)| (*id, release.header.clone()));
+    let registered = cluster.releases().iter().map(|(id, release)| (*id, release.header.clone()));
     let all = here.chain(registered).collect_map();
     let held_by = |release| {
-        let holders = this.coordinator()?.evidence().holders(release);
-        let mut names: Vec<_> = holders.map(|node| fleet.called(node)).collect();
+        let holders = this.coordinator()?.reports().nodes_with_release(release);
+        let mut names: Vec<_> = holders.map(|node| cluster.node_name(node)).collect();
         names.sort();
         Some(names)
     };
@@ -149,7 +149,7 @@ pub fn releases(this: &Node) -> Vec<ReleaseView> {
         files: header.files,
         staged_here: library.is_staged(id),
         held_by: held_by(id),
-        registered: fleet.releases().contains_key(&id),
+        registered: cluster.releases().contains_key(&id),
         origin: header.origin,
         runtimes: header.build.map(|it| it.runtimes).unwrap_or_default(),
     };
@@ -160,8 +160,8 @@ pub fn releases(this: &Node) -> Vec<ReleaseView> {
 
 /// Returns the transfer progress of each release on this node.
 pub fn transfers(this: &Node) -> Vec<Transfer> {
-    let library = this.agent().library();
-    let troubles = library.troubles().collect_map();
+    let library = this.agent().release_manager();
+    let troubles = library.errors().collect_map();
     let view = |(signed, header): (&SignedHeader, &Header)| {
         let release = signed.id();
         let mut transfer = Transfer {
@@ -183,7 +183,7 @@ pub fn transfers(this: &Node) -> Vec<Transfer> {
             transfer.bytes_sent += progress.bytes_sent;
             for (node, bytes) in &progress.bytes_received {
                 transfer.bytes_received += bytes;
-                *transfer.senders.entry(this.fleet().called(*node)).or_default() += bytes;
+                *transfer.senders.entry(this.cluster().node_name(*node)).or_default() += bytes;
             }
         }
         transfer
@@ -193,12 +193,12 @@ pub fn transfers(this: &Node) -> Vec<Transfer> {
 
 /// Finds a release by its version or id.
 pub fn find_release(this: &Node, group: &GroupName, text: &str) -> Option<ReleaseId> {
-    let fleet = this.fleet();
-    let service = fleet.groups().get(group).and_then(|group| group.service.clone());
+    let cluster = this.cluster();
+    let service = cluster.groups().get(group).and_then(|group| group.service.clone());
     let version = baton_base::id::Version::parse_lenient(text).ok();
     let fits = |id: &ReleaseId, header: &Header| {
         let of_service = service.as_ref().is_none_or(|service| *service == header.service);
         id.to_string() == text || (of_service && Some(&header.version) == version.as_ref())
     };
-    fleet.releases().iter().find(|(id, release)| fits(id, &release.header)).map(|(id, _)| *id)
+    cluster.releases().iter().find(|(id, release)| fits(id, &release.header)).map(|(id, _)| *id)
 }

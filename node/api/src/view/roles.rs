@@ -6,10 +6,10 @@ use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_mesh::trust::certificate::MemberRole;
 use baton_mesh::trust::credential::Rights;
 use baton_protocol::node::Node;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::roster::Member;
-use baton_rollout::fleet::settings::definition::Builder;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::roster::Member;
+use baton_rollout::cluster::settings::definition::BuildLocation;
 use serde::{Deserialize, Serialize};
 
 /// Roles of a server.
@@ -32,31 +32,35 @@ pub struct Roles {
 ///
 /// A replacement that is repeated finds the old server removed, and perhaps the new one under its name.
 pub fn roles(this: &Node, name: &NodeName) -> Option<Roles> {
-    Roles::of(this.fleet(), name, |node| {
+    Roles::of(this.cluster(), name, |node| {
         node == this.id() || this.connected().any(|other| other == node)
     })
 }
 
 impl Roles {
-    fn of(fleet: &Fleet, name: &NodeName, is_alive: impl Fn(NodeId) -> bool) -> Option<Self> {
+    fn of(
+        cluster: &ClusterState,
+        name: &NodeName,
+        is_alive: impl Fn(NodeId) -> bool,
+    ) -> Option<Self> {
         let is_named = |(_, member): &(&NodeId, &Member)| member.name == *name;
-        let named = fleet.members().iter().find(is_named);
+        let named = cluster.members().iter().find(is_named);
         let dead = named.filter(|(node, _)| !is_alive(**node));
         // An interrupted replacement leaves a member of that name without any role. The real predecessor is then a removed one.
         let has_role = |node: NodeId| {
-            fleet.groups().values().any(|group| {
+            cluster.groups().values().any(|group| {
                 group.members.contains_key(&node) || balances(group, node) || builds(group, node)
             })
         };
         let mut former = Vec::from_iter(dead);
         if !dead.is_some_and(|(node, _)| has_role(*node)) {
-            former.extend(fleet.removed().iter().filter(is_named));
+            former.extend(cluster.removed().iter().filter(is_named));
         }
         let role = former
             .iter()
             .map(|(_, member)| member.role)
             .min_by_key(|role| *role == MemberRole::Witness)?;
-        let mut keys = fleet
+        let mut keys = cluster
             .credentials()
             .iter()
             .filter(|key| key.name.as_str() == name.as_str() && !key.is_revoked());
@@ -68,13 +72,13 @@ impl Roles {
             builds: BTreeSet::new(),
             key,
         };
-        for (called, group) in fleet.groups() {
+        for (called, group) in cluster.groups() {
             // The new machine may have got this role, and still lack its certificates.
             let was_balancer = group.balancers.lost.contains(name)
-                || named.is_some_and(|(node, _)| group.names_balancer(*node));
+                || named.is_some_and(|(node, _)| group.lists_balancer(*node));
             for (node, member) in &former {
                 let serves = group.members.contains_key(node)
-                    || fleet.removed().contains_key(node) && member.is_admitted_to(called);
+                    || cluster.removed().contains_key(node) && member.is_admitted_to(called);
                 roles.serves.extend(serves.then(|| called.clone()));
                 roles
                     .balances
@@ -88,11 +92,11 @@ impl Roles {
 
 fn balances(group: &Group, node: NodeId) -> bool {
     group.shared_watchers().any(|watcher| watcher == node)
-        || group.names_balancer(node)
+        || group.lists_balancer(node)
         || group.balancers.off.contains(&node)
 }
 
 fn builds(group: &Group, node: NodeId) -> bool {
     group.settings.definition.as_ref().and_then(|definition| definition.builder)
-        == Some(Builder::Server(node))
+        == Some(BuildLocation::Server(node))
 }

@@ -6,12 +6,12 @@ use baton_base::id::{GateName, GroupName, NodeName, RolloutId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_rollout::agent::gates::{GateReading, GateResult};
-use baton_rollout::agent::report::{Condition, ServiceReport};
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::group::{Group, GroupMember, Ports, Standing};
-use baton_rollout::fleet::rollout::{HoldReason, Rollout, RolloutPhase};
-use baton_rollout::fleet::switch::SwitchStep;
-use baton_rollout::fleet::task::{Task, TaskOutcome};
+use baton_rollout::agent::report::{ServiceCondition, ServiceReport};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::blue_green::SwitchStep;
+use baton_rollout::cluster::group::{Group, GroupMember, MemberState, Ports};
+use baton_rollout::cluster::rollout::{HoldReason, Rollout, RolloutPhase};
+use baton_rollout::cluster::task::{RolloutTask, TaskOutcome};
 use baton_rollout::slot::Slot;
 use baton_spec::task::TaskTime;
 use serde::{Deserialize, Serialize};
@@ -287,7 +287,7 @@ pub struct RolloutNode {
     /// Name of the node.
     pub name: String,
     /// Standing in the group.
-    pub standing: Standing,
+    pub standing: MemberState,
     /// Version on which the node last proved ready.
     pub version: Option<String>,
     /// Condition of the service; known to the leader alone.
@@ -341,11 +341,11 @@ pub struct InstanceView {
     pub condition: String,
 }
 
-fn instances(fleet: &Fleet, ports: Ports, service: &ServiceReport) -> Vec<InstanceView> {
+fn instances(cluster: &ClusterState, ports: Ports, service: &ServiceReport) -> Vec<InstanceView> {
     let view = |slot, release, state| InstanceView {
         slot,
-        port: ports.of(slot),
-        version: fleet.version_of(release),
+        port: ports.for_slot(slot),
+        version: cluster.version_of(release),
         condition: condition(state),
     };
     let active = ports
@@ -361,17 +361,17 @@ fn instances(fleet: &Fleet, ports: Ports, service: &ServiceReport) -> Vec<Instan
 
 /// Returns the version that a member's users get. The log has a new one only once it is proven.
 pub(super) fn served_version(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     member: &GroupMember,
     service: Option<&ServiceReport>,
 ) -> Option<String> {
     let proven = member.running?;
     let serves = |service: &&ServiceReport| {
-        matches!(service.condition, Condition::Available | Condition::Settling)
+        matches!(service.condition, ServiceCondition::Available | ServiceCondition::Settling)
             || service.spare.as_ref().is_some_and(|spare| spare.release == proven)
     };
     Some(
-        fleet.version_of(
+        cluster.version_of(
             service.filter(serves).and_then(|service| service.release).unwrap_or(proven),
         ),
     )
@@ -392,23 +392,23 @@ pub(super) fn phase_and_reason(phase: &RolloutPhase) -> (RolloutState, Option<St
     }
 }
 
-fn condition(condition: &Condition) -> String {
+fn condition(condition: &ServiceCondition) -> String {
     match condition {
-        Condition::Available => "available".to_owned(),
-        Condition::Absent => "absent".to_owned(),
-        Condition::Unready { reason } => format!("not ready: {reason}"),
-        Condition::Moving { step } => step.clone(),
-        Condition::Settling => "ready, but not yet for as long as min_healthy".to_owned(),
-        Condition::Unseen => "not looked at yet".to_owned(),
-        Condition::AwaitsBalancer => "ready, and waiting for the balancer".to_owned(),
-        Condition::Dead { reason } => format!("dead: {reason}"),
-        Condition::SwitchedOff { reason } => reason.clone(),
-        Condition::Undrained { obstacle } => format!("not drained in time: {obstacle}"),
+        ServiceCondition::Available => "available".to_owned(),
+        ServiceCondition::Absent => "absent".to_owned(),
+        ServiceCondition::Unready { reason } => format!("not ready: {reason}"),
+        ServiceCondition::Moving { step } => step.clone(),
+        ServiceCondition::Settling => "ready, but not yet for as long as min_healthy".to_owned(),
+        ServiceCondition::Unseen => "not looked at yet".to_owned(),
+        ServiceCondition::AwaitsBalancer => "ready, and waiting for the balancer".to_owned(),
+        ServiceCondition::Dead { reason } => format!("dead: {reason}"),
+        ServiceCondition::SwitchedOff { reason } => reason.clone(),
+        ServiceCondition::Undrained { obstacle } => format!("not drained in time: {obstacle}"),
     }
 }
 
-fn task_view(fleet: &Fleet, rollout: &Rollout, task: &Task) -> TaskView {
-    let permit = fleet.task_permit(&rollout.group).filter(|permit| {
+fn task_view(cluster: &ClusterState, rollout: &Rollout, task: &RolloutTask) -> TaskView {
+    let permit = cluster.task_permit(&rollout.group).filter(|permit| {
         permit
             .task()
             .is_some_and(|run| (run.release, &run.name) == (rollout.release, &task.title.name))
@@ -424,18 +424,18 @@ fn task_view(fleet: &Fleet, rollout: &Rollout, task: &Task) -> TaskView {
         name: task.title.name.to_string(),
         when: task.title.when,
         state,
-        node: permit.map(|permit| fleet.called(permit.node)),
+        node: permit.map(|permit| cluster.node_name(permit.node)),
         reason,
     }
 }
 
 fn gate_views(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Vec<GateView> {
-    let fleet = this.fleet();
-    let Some((coordinator, stage)) = this.coordinator().zip(fleet.gated_stage(group)) else {
+    let cluster = this.cluster();
+    let Some((coordinator, stage)) = this.coordinator().zip(cluster.gated_stage(group)) else {
         return Vec::new();
     };
     let view = |gate: &GateName| -> Vec<GateView> {
-        let readings = coordinator.evidence().gate_readings(now, fleet, name, gate);
+        let readings = coordinator.reports().gate_readings(now, cluster, name, gate);
         let readings = readings.filter(|(_, reading)| reading.stage == stage);
         let view = |(node, reading): (&NodeName, &GateReading)| {
             let result = reading.last.as_ref().map(|(_, result)| result);
@@ -447,11 +447,11 @@ fn gate_views(this: &Node, now: Instant, name: &GroupName, group: &Group) -> Vec
 }
 
 fn find<'a>(
-    fleet: &'a Fleet,
+    cluster: &'a ClusterState,
     name: &GroupName,
     id: Option<RolloutId>,
 ) -> Option<(&'a Group, &'a Rollout)> {
-    let group = fleet.groups().get(name)?;
+    let group = cluster.groups().get(name)?;
     let rollout = group.rollouts.iter().rfind(|rollout| id.is_none_or(|id| id == rollout.id))?;
     Some((group, rollout))
 }
@@ -463,29 +463,29 @@ pub fn rollout(
     group_name: &GroupName,
     id: Option<RolloutId>,
 ) -> Option<RolloutView> {
-    let fleet = this.fleet();
-    let (group, rollout) = find(fleet, group_name, id)?;
-    let evidence = this.coordinator().map(|coordinator| coordinator.evidence());
+    let cluster = this.cluster();
+    let (group, rollout) = find(cluster, group_name, id)?;
+    let evidence = this.coordinator().map(|coordinator| coordinator.reports());
     let nodes = group.members.iter().map(|(node, member)| {
-        let report = evidence.and_then(|evidence| evidence.fresh(now, fleet, *node));
+        let report = evidence.and_then(|evidence| evidence.fresh_report(now, cluster, *node));
         let service = report.and_then(|report| report.services.get(group_name));
         RolloutNode {
-            name: fleet.called(*node),
+            name: cluster.node_name(*node),
             standing: member.standing,
-            version: served_version(fleet, member, service),
+            version: served_version(cluster, member, service),
             condition: match (evidence, service) {
                 (None, _) => None,
-                _ if fleet.is_in_maintenance(*node) => fleet.describe_maintenance(*node),
+                _ if cluster.is_in_maintenance(*node) => cluster.describe_maintenance(*node),
                 (Some(_), Some(service)) => Some(condition(&service.condition)),
                 (Some(_), None) => Some("silent".to_owned()),
             },
             staged: report.map(|report| report.staged.contains(&rollout.release)),
             fetched: report.and_then(|report| report.fetching.get(&rollout.release).copied()),
-            permit: fleet.permit_in(&rollout.group, *node).map(|permit| permit.id.to_string()),
+            permit: cluster.permit_in(&rollout.group, *node).map(|permit| permit.id.to_string()),
             failure: rollout.failed.get(node).cloned(),
-            left_open: this
-                .coordinator()
-                .and_then(|leader| leader.left_open().of(group_name, rollout.id, *node)),
+            left_open: this.coordinator().and_then(|leader| {
+                leader.undrained_connections().count(group_name, rollout.id, *node)
+            }),
             foreign_port: service.and_then(|it| it.foreign_port.clone()),
             notes: service
                 .and_then(|it| it.notes.clone())
@@ -499,18 +499,21 @@ pub fn rollout(
                 .1,
             cause: service
                 .filter(|_| {
-                    member.standing == Standing::New || fleet.permit_in(group_name, *node).is_some()
+                    member.standing == MemberState::New
+                        || cluster.permit_in(group_name, *node).is_some()
                 })
                 .and_then(|it| {
                     let target = rollout.target().filter(|_| !rollout.phase.is_over())?;
-                    let of_spare = it.spare_on(target).and_then(Condition::cause);
+                    let of_spare = it.spare_on(target).and_then(ServiceCondition::cause);
                     Some(of_spare.or_else(|| it.condition_on(target)?.cause())?.to_owned())
                 }),
             ready_in: service
-                .filter(|it| matches!(it.condition, Condition::Available | Condition::Settling))
+                .filter(|it| {
+                    matches!(it.condition, ServiceCondition::Available | ServiceCondition::Settling)
+                })
                 .map(|it| it.slot),
             prepared: member.prepared,
-            instances: service.map(|it| instances(fleet, member.ports, it)).unwrap_or_default(),
+            instances: service.map(|it| instances(cluster, member.ports, it)).unwrap_or_default(),
         }
     });
     let mut nodes: Vec<_> = nodes.collect();
@@ -525,72 +528,78 @@ pub fn rollout_summary(
     name: &GroupName,
     id: Option<RolloutId>,
 ) -> Option<RolloutView> {
-    let fleet = this.fleet();
-    let (group, rollout) = find(fleet, name, id)?;
+    let cluster = this.cluster();
+    let (group, rollout) = find(cluster, name, id)?;
     let is_last = group.last_rollout() == Some(rollout.id);
     let (total, over) = (group.counted().count(), rollout.phase.is_over());
-    let behind = rollout.target().map_or(0, |target| fleet.behind(group, target).count());
+    let behind =
+        rollout.target().map_or(0, |target| cluster.pending_members(group, target).count());
     let (phase, reason) = phase_and_reason(&rollout.phase);
-    let permits = fleet.permits().values().filter(|permit| permit.is_of(rollout.id));
-    let holders: Vec<_> = permits.map(|permit| fleet.called(permit.node)).collect();
+    let permits = cluster.permits().values().filter(|permit| permit.belongs_to(rollout.id));
+    let holders: Vec<_> = permits.map(|permit| cluster.node_name(permit.node)).collect();
     let judged =
-        this.coordinator().and_then(|it| it.evaluation(now, fleet, name)).filter(|_| is_last);
+        this.coordinator().and_then(|it| it.evaluation(now, cluster, name)).filter(|_| is_last);
     let mut view = RolloutView {
         id: rollout.id.to_string(),
         group: name.to_string(),
-        version: fleet.version_of(rollout.release),
-        previous: rollout.previous.map(|release| fleet.version_of(release)),
+        version: cluster.version_of(rollout.release),
+        previous: rollout.previous.map(|release| cluster.version_of(release)),
         restart: rollout.restart,
         catches_up: rollout.catches_up,
         settings: rollout.settings.as_ref().map(|it| it.names.clone()),
         awaits_approval: rollout.awaits_approval(),
         awaits_dependency: matches!(
-            rollout.hold(),
+            rollout.hold_reason(),
             Some(HoldReason::SharedFailure | HoldReason::SharedPage)
         ),
-        awaits_correction: is_last && fleet.awaits_correction(group),
-        replaced_by: rollout.replaced_by.map(|release| fleet.version_of(release)),
-        goes_back: is_last && group.is_going_back(),
-        ordered_back: is_last && group.is_ordered_back(),
-        left_behind: rollout.findings.left_behind.iter().map(|node| fleet.called(*node)).collect(),
+        awaits_correction: is_last && cluster.awaits_fix(group),
+        replaced_by: rollout.replaced_by.map(|release| cluster.version_of(release)),
+        goes_back: is_last && group.is_rolling_back(),
+        ordered_back: is_last && group.is_requested_rollback(),
+        left_behind: rollout
+            .findings
+            .left_behind
+            .iter()
+            .map(|node| cluster.node_name(*node))
+            .collect(),
         passed_over: this
             .coordinator()
             .filter(|_| is_last)
             .into_iter()
-            .flat_map(|it| it.evidence().passed_over(now, fleet, name))
-            .map(|node| fleet.called(node))
+            .flat_map(|it| it.reports().ignored_watchers(now, cluster, name))
+            .map(|node| cluster.node_name(node))
             .collect(),
         error_guard: traffic::error_guard(this, group, rollout),
-        control: fleet
+        control: cluster
             .permits()
             .values()
             .find(|permit| rollout.is_control(permit))
-            .map(|permit| fleet.called(permit.node)),
-        suspicion: judged.and_then(|(it, progress)| it.suspicion(progress)),
+            .map(|permit| cluster.node_name(permit.node)),
+        suspicion: judged.and_then(|(it, progress)| it.describe_suspicion(progress)),
         traffic: traffic::of_last_rollout(this, now, (name, group)).filter(|_| is_last),
         watch_left_seconds: judged
             .filter(|_| phase == RolloutState::Forward)
             .and_then(|(it, progress)| Some(it.watch_left(progress)?.as_secs())),
         phase,
         reason,
-        back: rollout.is_back(),
+        back: rollout.is_rolling_back(),
         paused_by_person: matches!(rollout.phase, RolloutPhase::Paused { ordered: true, .. }),
         over,
-        leader: this.leader().map(|node| fleet.called(node)),
+        leader: this.leader().map(|node| cluster.node_name(node)),
         stage: rollout.stage + 1,
         stages: group.policy.stages.len(),
-        share_of_users: group.stage_on_trial().filter(|_| is_last).map(|stage| stage.share),
+        share_of_users: group.active_canary_stage().filter(|_| is_last).map(|stage| stage.share),
         switch: rollout.switch,
         total,
         arrived: total.saturating_sub(behind),
         prepared: group
             .members
             .values()
-            .filter(|member| member.prepared && is_last && rollout.prepares())
+            .filter(|member| member.prepared && is_last && rollout.is_preparing())
             .count(),
-        limit: fleet.allowance(group, true).ok().map(|it| it.limit()),
+        limit: cluster.cap_rule(group, true).ok().map(|it| it.limit()),
         permits: holders.len(),
-        tasks: rollout.tasks.iter().map(|task| task_view(fleet, rollout, task)).collect(),
+        tasks: rollout.tasks.iter().map(|task| task_view(cluster, rollout, task)).collect(),
         gates: gate_views(this, now, name, group),
         stage_plan: if group.policy.stages.len() > 1 { stages(group) } else { Vec::new() },
         holders,
@@ -606,8 +615,8 @@ pub fn rollout_summary(
         ended_at: rollout.ended_at.map(|ended| ended.0),
         returns_to: group
             .rollback_target()
-            .filter(|_| is_last && !group.is_ordered_back())
-            .map(|release| fleet.version_of(release)),
+            .filter(|_| is_last && !group.is_requested_rollback())
+            .map(|release| cluster.version_of(release)),
         actions: Vec::new(),
         sites: Vec::new(),
         nodes: Vec::new(),
@@ -616,7 +625,7 @@ pub fn rollout_summary(
         &view,
         is_last
             && !rollout.promoted
-            && (fleet.is_stage_complete(group) || fleet.is_under_watch(group)),
+            && (cluster.is_stage_complete(group) || cluster.is_in_watch_period(group)),
     );
     Some(view)
 }

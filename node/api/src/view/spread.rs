@@ -6,8 +6,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::agent::report::Report;
-use baton_rollout::fleet::group::Group;
+use baton_rollout::agent::report::HealthReport;
+use baton_rollout::cluster::group::Group;
 use serde::{Deserialize, Serialize};
 
 /// Progress of a release on the servers that need it.
@@ -50,14 +50,14 @@ pub(super) fn spread(
     release: ReleaseId,
     nodes: impl Iterator<Item = NodeId>,
 ) -> Option<Spread> {
-    let evidence = this.coordinator()?.evidence();
+    let evidence = this.coordinator()?.reports();
     let reports: Vec<_> =
-        nodes.filter_map(|node| evidence.fresh(now, this.fleet(), node)).collect();
+        nodes.filter_map(|node| evidence.fresh_report(now, this.cluster(), node)).collect();
     spread_in(&reports, release)
 }
 
-fn spread_in(reports: &[&Report], release: ReleaseId) -> Option<Spread> {
-    let thousandths = |report: &&Report| match report.staged.contains(&release) {
+fn spread_in(reports: &[&HealthReport], release: ReleaseId) -> Option<Spread> {
+    let thousandths = |report: &&HealthReport| match report.staged.contains(&release) {
         true => 1_000,
         false => report.fetching.get(&release).map_or(0, |it| usize::from(*it).min(1_000)),
     };
@@ -68,14 +68,16 @@ fn spread_in(reports: &[&Report], release: ReleaseId) -> Option<Spread> {
 
 /// Returns the releases that any server is fetching. Only the leader knows them.
 pub(super) fn spreading(this: &Node, now: Instant) -> Vec<SpreadingRelease> {
-    let (fleet, Some(leader)) = (this.fleet(), this.coordinator()) else { return Vec::new() };
-    let reports =
-        fleet.members().keys().filter_map(|node| leader.evidence().fresh(now, fleet, *node));
+    let (cluster, Some(leader)) = (this.cluster(), this.coordinator()) else { return Vec::new() };
+    let reports = cluster
+        .members()
+        .keys()
+        .filter_map(|node| leader.reports().fresh_report(now, cluster, *node));
     let fetched = reports.flat_map(|report| report.fetching.keys()).collect_set();
     let view = |release: &ReleaseId| {
-        let header = &fleet.releases().get(release)?.header;
+        let header = &cluster.releases().get(release)?.header;
         let needs = |it: &&Group| it.service.as_ref().is_none_or(|name| *name == header.service);
-        let groups = fleet.groups().values().filter(needs);
+        let groups = cluster.groups().values().filter(needs);
         let nodes = groups.flat_map(Group::present).collect_set();
         Some(SpreadingRelease {
             service: header.service.to_string(),
@@ -94,8 +96,8 @@ mod tests {
     #[test]
     fn partial_copies_count_towards_the_percentage() {
         let release = ReleaseId([1; 32]);
-        let whole = Report { staged: [release].into(), ..Report::default() };
-        let half = Report { fetching: [(release, 500)].into(), ..Report::default() };
+        let whole = HealthReport { staged: [release].into(), ..HealthReport::default() };
+        let half = HealthReport { fetching: [(release, 500)].into(), ..HealthReport::default() };
         let spread = spread_in(&[&whole, &half], release).unwrap();
         assert_eq!(spread.to_string(), "75 % copied, all of it on 1 of 2");
         assert_eq!(spread_in(&[&whole], release), None);

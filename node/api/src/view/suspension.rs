@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::time::Instant;
-use baton_rollout::coordinator::evidence::Evidence;
-use baton_rollout::coordinator::once::{Placement, Seating};
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::suspension::{SiteClosure, SuspensionKind};
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::suspension::{SiteClosure, SuspensionKind};
+use baton_rollout::coordinator::health_reports::HealthReports;
+use baton_rollout::coordinator::singleton::{Placement, SingletonPlanner};
 use serde::{Deserialize, Serialize};
 
 use super::{by_name, named};
@@ -105,18 +105,21 @@ pub(super) fn suspensions(group: &Group) -> BTreeMap<SuspensionKind, SuspensionV
 
 pub(super) fn once(
     now: Instant,
-    fleet: &Fleet,
-    evidence: &Evidence,
+    cluster: &ClusterState,
+    evidence: &HealthReports,
     group: (&GroupName, &Group),
 ) -> Option<OnceView> {
-    let placement = Seating::of(now, fleet, evidence, group).placement()?;
-    Some(OnceView { server: group.1.settings.seat.map(|seat| fleet.called(seat.node)), placement })
+    let placement = SingletonPlanner::new(now, cluster, evidence, group).placement()?;
+    Some(OnceView {
+        server: group.1.settings.seat.map(|seat| cluster.node_name(seat.node)),
+        placement,
+    })
 }
 
 pub(super) fn lags(
     now: Instant,
-    fleet: &Fleet,
-    evidence: &Evidence,
+    cluster: &ClusterState,
+    evidence: &HealthReports,
     (name, group): (&GroupName, &Group),
 ) -> BTreeMap<Lag, Vec<String>> {
     let wanted = group.maintenance().map(|suspension| suspension.id);
@@ -128,7 +131,7 @@ pub(super) fn lags(
         .copied()
         .chain(group.settings.seat.map(|seat| seat.node))
     {
-        let Some(report) = evidence.fresh(now, fleet, node) else {
+        let Some(report) = evidence.fresh_report(now, cluster, node) else {
             let was_closed =
                 evidence.last_report(node).is_some_and(|report| report.closures.contains_key(name));
             found.extend((wanted.is_some() || was_closed).then_some((Lag::Silent, node)));
@@ -144,8 +147,8 @@ pub(super) fn lags(
         }
         let member = group.members.get(&node);
         found.extend(member.filter(|_| halted != wanted).map(|_| (Lag::Workers, node)));
-        let has_page =
-            group.is_watched() || (group.closes_on_servers() && !report.old_sites.contains(name));
+        let has_page = group.is_watched()
+            || (group.servers_show_maintenance_page() && !report.old_sites.contains(name));
         found.extend(
             member
                 .and_then(|member| member.ports.service)
@@ -161,13 +164,15 @@ pub(super) fn lags(
         found.extend(of_site.map(|lag| (lag, node)));
     }
     found.extend(
-        fleet
+        cluster
             .open_runs()
             .filter(|(id, _)| wanted.is_some() && id.group == *name)
             .map(|(_, run)| (Lag::Job, run.node)),
     );
     let mut lags = BTreeMap::<_, Vec<_>>::new();
-    found.into_iter().for_each(|(lag, node)| lags.entry(lag).or_default().push(fleet.called(node)));
+    found
+        .into_iter()
+        .for_each(|(lag, node)| lags.entry(lag).or_default().push(cluster.node_name(node)));
     for servers in lags.values_mut() {
         servers.sort_by(|a, b| by_name(a, b));
         servers.dedup();

@@ -9,16 +9,16 @@ use baton_base::level::Level;
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
 use baton_rollout::agent::balancer::Weighting;
-use baton_rollout::agent::requests::RequestCount;
-use baton_rollout::coordinator::errors::history::{answering_release, second};
-use baton_rollout::coordinator::errors::symptom::Symptom;
-use baton_rollout::coordinator::evidence::Evidence;
-use baton_rollout::coordinator::users::as_updated;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::canary::Weight;
-use baton_rollout::fleet::findings::{Coverage, ErrorRecord, GuardResult};
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::rollout::Rollout;
+use baton_rollout::agent::request_counts::RequestCount;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::canary::Weight;
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::observations::{ErrorRecord, GuardResult, RouteCoverage};
+use baton_rollout::cluster::rollout::Rollout;
+use baton_rollout::coordinator::health_reports::HealthReports;
+use baton_rollout::coordinator::request_errors::history::{responding_release, second};
+use baton_rollout::coordinator::request_errors::symptom::Symptom;
+use baton_rollout::coordinator::user_impact::with_settings_as_release;
 use serde::{Deserialize, Serialize};
 
 use crate::command_names::with_todays_names;
@@ -96,7 +96,7 @@ type Named<'a> = (&'a GroupName, &'a Group);
 
 /// Returns the traffic of a group in the last minute. Only the leader knows it.
 pub(super) fn recent(this: &Node, now: Instant, (name, group): Named<'_>) -> Vec<VersionTraffic> {
-    let Some(evidence) = this.coordinator().map(|it| it.evidence()) else { return Vec::new() };
+    let Some(evidence) = this.coordinator().map(|it| it.reports()) else { return Vec::new() };
     let mut counts: BTreeMap<_, RequestCount> = BTreeMap::new();
     let from = second(now).saturating_sub(RECENT_SECONDS);
     let totals = evidence.requests(name).into_iter().flat_map(|it| it.totals(from));
@@ -106,7 +106,7 @@ pub(super) fn recent(this: &Node, now: Instant, (name, group): Named<'_>) -> Vec
         *counts.entry(release).or_default() += count;
     }
     let counts = counts.into_iter().map(|(release, count)| (release, vec![count])).collect_map();
-    let versions = versions((this.fleet(), evidence), now, (name, group), &counts).into_iter();
+    let versions = versions((this.cluster(), evidence), now, (name, group), &counts).into_iter();
     versions.map(|it| VersionTraffic { steps: Vec::new(), ..it }).collect()
 }
 
@@ -116,27 +116,29 @@ pub(super) fn of_last_rollout(
     now: Instant,
     (name, group): Named<'_>,
 ) -> Option<RolloutTraffic> {
-    let evidence = this.coordinator()?.evidence();
+    let evidence = this.coordinator()?.reports();
     let timeline = match evidence.requests(name) {
         Some(history) => Some(&history.timeline).filter(|it| it.rollout == group.last_rollout())?,
         None => &Default::default(),
     };
-    let versions = versions((this.fleet(), evidence), now, (name, group), &timeline.releases);
+    let versions = versions((this.cluster(), evidence), now, (name, group), &timeline.releases);
     Some(RolloutTraffic { step_seconds: timeline.step, versions })
 }
 
 fn versions(
-    (fleet, evidence): (&Fleet, &Evidence),
+    (cluster, evidence): (&ClusterState, &HealthReports),
     now: Instant,
     (name, group): Named<'_>,
     counts: &BTreeMap<ReleaseId, Vec<RequestCount>>,
 ) -> Vec<VersionTraffic> {
-    if fleet.level() < Level::FOURTH {
+    if cluster.level() < Level::FOURTH {
         return Vec::new();
     }
     let mut weights: BTreeMap<_, u64> = BTreeMap::new();
-    let servers =
-        group.watchers.iter().flat_map(|it| evidence.balanced(now, fleet, (name, group), *it));
+    let servers = group
+        .watchers
+        .iter()
+        .flat_map(|it| evidence.balancer_entries(now, cluster, (name, group), *it));
     for (id, server, service) in servers.filter(|(_, server, _)| server.sends) {
         let weight = match server.weighting {
             Weighting::Exact(weight) => weight.0.into(),
@@ -144,8 +146,10 @@ fn versions(
             Weighting::Ignored { .. } => Weight::FULL.0.into(),
         };
         let release = service.and_then(|(service, ports)| {
-            let updated = group.unsettled().and_then(|rollout| as_updated(service, rollout));
-            answering_release(updated.as_ref().unwrap_or(service), ports, id.slot, server)
+            let updated = group
+                .unsettled_rollout()
+                .and_then(|rollout| with_settings_as_release(service, rollout));
+            responding_release(updated.as_ref().unwrap_or(service), ports, id.slot, server)
         });
         *weights.entry(release).or_default() += u64::from(weight);
     }
@@ -154,7 +158,7 @@ fn versions(
     let releases =
         weights.keys().flatten().chain(counts.keys()).copied().chain(running).collect_set();
     let mut releases = Vec::from_iter(releases);
-    releases.sort_by_key(|it| fleet.releases().get(it).map(|it| it.header.sequence));
+    releases.sort_by_key(|it| cluster.releases().get(it).map(|it| it.header.sequence));
     let began = group.last_rollout().map_or(LogIndex::default(), |it| it.0);
     let view = |release| {
         let steps = counts.get(&release).cloned().unwrap_or_default();
@@ -162,10 +166,12 @@ fn versions(
             version: match group
                 .rollouts
                 .iter()
-                .rfind(|it| it.is_of_settings() && it.counted_as() == release)
+                .rfind(|it| it.is_settings_only() && it.error_guard_id() == release)
             {
-                Some(rollout) => format!("{} with new settings", fleet.version_of(rollout.release)),
-                None => fleet.version_of(release),
+                Some(rollout) => {
+                    format!("{} with new settings", cluster.version_of(rollout.release))
+                }
+                None => cluster.version_of(release),
             },
             weight_percent: (100 * weights.get(&Some(release)).unwrap_or(&0) + all / 2)
                 .checked_div(all),
@@ -183,10 +189,14 @@ fn versions(
 
 /// Says why baton would not notice failed requests in a group. `is_counted` says whether a balancer counts them.
 /// Scripts compare these values of a JSON field, so only people get other words.
-pub(super) fn blind_spot(fleet: &Fleet, group: &Group, is_counted: bool) -> Option<&'static str> {
+pub(super) fn blind_spot(
+    cluster: &ClusterState,
+    group: &Group,
+    is_counted: bool,
+) -> Option<&'static str> {
     let reasons = [
         (group.watchers.is_empty(), "no node reads its balancer"),
-        (fleet.level() < Level::FOURTH, "the mesh is below level 4"),
+        (cluster.level() < Level::FOURTH, "the mesh is below level 4"),
         (group.policy.error_guard_off, "its error guard is off"),
         (!is_counted, "its balancer counts no HTTP answers"),
     ];
@@ -196,15 +206,15 @@ pub(super) fn blind_spot(fleet: &Fleet, group: &Group, is_counted: bool) -> Opti
 /// Returns the guard's judgment of a rollout; `None` for a restart or a return to an earlier release.
 pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Option<ErrorGuardView> {
     // The log has the counts of the last decision, and the leader shows later ones beside them.
-    let (fleet, mut record) = (this.fleet(), rollout.findings.errors);
-    let history = this.coordinator().and_then(|it| it.evidence().requests(&rollout.group));
+    let (cluster, mut record) = (this.cluster(), rollout.findings.errors);
+    let history = this.coordinator().and_then(|it| it.reports().requests(&rollout.group));
     if let Some(timeline) =
         history.map(|it| &it.timeline).filter(|it| it.rollout == Some(rollout.id))
         && let Some((record, previous)) = record.as_mut().zip(rollout.previous)
-        && timeline.total(rollout.counted_as()).total() >= record.release.total()
+        && timeline.total(rollout.error_guard_id()).total() >= record.release.total()
     {
         (record.release, record.previous) =
-            (timeline.total(rollout.counted_as()), timeline.total(previous));
+            (timeline.total(rollout.error_guard_id()), timeline.total(previous));
     }
     let not_judged = |why: &str| format!("errors not judged: {why}");
     let is_unproven = |it: &ErrorRecord| it.result != GuardResult::Failed;
@@ -228,7 +238,7 @@ pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Opti
         release: whole.as_failures(record.release),
         ..record
     });
-    let has_routes = matches!(rollout.findings.coverage, Some(Coverage::Routes { .. }));
+    let has_routes = matches!(rollout.findings.coverage, Some(RouteCoverage::Routes { .. }));
     // HAProxy takes each long poll for unanswered.
     let mut text = match if has_routes { counted } else { record } {
         Some(ErrorRecord { result: GuardResult::TooFewRequests, release, .. }) => {
@@ -246,10 +256,10 @@ pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Opti
             previous,
             before,
         }) => {
-            let (new, old) = if rollout.is_of_settings() {
+            let (new, old) = if rollout.is_settings_only() {
                 ("the new settings".to_owned(), "the old ones".to_owned())
             } else {
-                (fleet.version_of(rollout.release), fleet.version_of(rollout.previous?))
+                (cluster.version_of(rollout.release), cluster.version_of(rollout.previous?))
             };
             let of_old = match previous.total() {
                 0 => format!("{before} with {old} before the rollout"),
@@ -257,17 +267,18 @@ pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Opti
             };
             format!("failed requests: {release} with {new}, {of_old}")
         }
-        _ if rollout.restart || group.is_return(rollout) => return None,
+        _ if rollout.restart || group.is_rollback(rollout) => return None,
         _ if rollout.skips_guard => not_judged("--no-error-guard"),
         _ if rollout.previous.is_none() => not_judged("no earlier release to compare with"),
         _ => not_judged(&format!(
             "in {}, {}",
             rollout.group,
-            with_todays_names(blind_spot(fleet, group, record.is_none())?)
+            with_todays_names(blind_spot(cluster, group, record.is_none())?)
         )),
     };
-    let is_clean =
-        record.is_some_and(|it| Symptom::Unanswered.as_failures(it.release).share() <= CLEAN_SHARE);
+    let is_clean = record.is_some_and(|it| {
+        Symptom::Unanswered.as_failures(it.release).failure_rate() <= CLEAN_SHARE
+    });
     if hung > 0 {
         text += &format!(
             "; {hung} with the release {}",
@@ -285,8 +296,8 @@ pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Opti
         ..ErrorGuardView::default()
     };
     view.add_coverage(rollout.findings.coverage.as_ref());
-    if rollout.findings.coverage == Some(Coverage::NoRoutes)
-        && !fleet.intended(rollout.release).0.is_empty()
+    if rollout.findings.coverage == Some(RouteCoverage::NoRoutes)
+        && !cluster.intended_responses(rollout.release).0.is_empty()
     {
         view.remarks.push("warning: HAProxy counts only classes of statuses. So `intended = [503]` hides every 5xx, and an entry with a path holds only for visits".to_owned());
     }
@@ -294,15 +305,15 @@ pub(super) fn error_guard(this: &Node, group: &Group, rollout: &Rollout) -> Opti
 }
 
 impl ErrorGuardView {
-    fn add_coverage(&mut self, coverage: Option<&Coverage>) {
+    fn add_coverage(&mut self, coverage: Option<&RouteCoverage>) {
         match coverage {
-            Some(Coverage::NoRoutes) if self.result == Some(GuardResult::Passed) => {
+            Some(RouteCoverage::NoRoutes) if self.result == Some(GuardResult::Passed) => {
                 self.remarks.push(
                     "baton sees no routes behind HAProxy, so one broken page among many can pass"
                         .to_owned(),
                 );
             }
-            Some(Coverage::Routes { unserved, more, stalled }) => {
+            Some(RouteCoverage::Routes { unserved, more, stalled }) => {
                 self.remarks.extend((*stalled > 0).then(|| {
                     format!(
                         "warning: {stalled} requests still wait for an answer, far more than before"

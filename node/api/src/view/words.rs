@@ -3,7 +3,7 @@
 use core::cmp::Ordering;
 use core::fmt;
 
-use baton_rollout::fleet::switch::SwitchStep;
+use baton_rollout::cluster::blue_green::SwitchStep;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use baton_rollout::agent::balancer::AgentLink;
+use baton_rollout::agent::balancer::AgentCheckState;
 
 use super::handover::hand_over;
 use super::installation::Installation;
@@ -323,7 +323,8 @@ impl Change<'_> {
 fn lacks_servers(running: &Checks, backend: &str, view: &BalancerView) -> bool {
     !view.servers.iter().all(|server| {
         running.servers.iter().any(|it| {
-            let has_agent = it.seen.agent != AgentLink::Missing || server.agent_port.is_none();
+            let has_agent =
+                it.seen.agent != AgentCheckState::Missing || server.agent_port.is_none();
             it.backend == backend && it.name.to_string() == server.name && has_agent
         })
     })

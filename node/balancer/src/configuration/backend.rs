@@ -45,7 +45,7 @@ fn line(server: &BalancerServer, group: &str) -> Result<String, String> {
              ([groups.{group}], vars = {{ port = \"8080\" }})"
         )
     })?;
-    let group = server.slot.of(&group);
+    let group = server.slot.with_name(&group);
     let agent = server
         .agent_port
         .map(|agent| format!(" agent-check agent-port {agent} agent-send \"{group}\\n\""));

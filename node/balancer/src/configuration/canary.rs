@@ -1,6 +1,6 @@
 //! Lines that a backend needs for canaries and second slots: weights survive a restart of HAProxy, and users stay on their version.
 
-use baton_rollout::fleet::policy::Strategy;
+use baton_rollout::cluster::policy::RolloutStrategy;
 use baton_rollout::slot::Slot;
 
 use super::settings::defaults;
@@ -21,7 +21,7 @@ pub fn placed(config: &str, name: &str, view: &BalancerView, with_cookie: bool) 
     let mut backend: Vec<_> =
         lines.drain(section.clone()).filter(|it| !it.ends_with(MARK)).collect();
     let mut wanted = Vec::new();
-    let has_canaries = view.strategy == Strategy::Canary;
+    let has_canaries = view.strategy == RolloutStrategy::Canary;
     if has_canaries || view.servers.iter().any(|server| server.slot == Slot::Second) {
         let defaults = defaults(&whole, section.start);
         let all: Vec<_> = defaults.iter().chain(&backend).collect();
@@ -92,25 +92,25 @@ mod tests {
 
     const CONFIG: &str = "defaults\n  mode http\nbackend api\n  cookie A\nbackend shop\n  server web1 a:80\n\n# stats\nlisten stats\n";
 
-    fn view(strategy: Strategy) -> BalancerView {
+    fn view(strategy: RolloutStrategy) -> BalancerView {
         BalancerView { group: "web".to_owned(), strategy, ..BalancerView::default() }
     }
 
     #[test]
     fn the_lines_come_and_go_with_the_strategy() {
-        let with = placed(CONFIG, "shop", &view(Strategy::Canary), true);
+        let with = placed(CONFIG, "shop", &view(RolloutStrategy::Canary), true);
         assert!(
             with.contains("a:80\n    load-server-state") && with.contains("Set-Cookie"),
             "{with}"
         );
-        assert_eq!(placed(&with, "shop", &view(Strategy::Canary), true), with);
-        assert_eq!(placed(&with, "shop", &view(Strategy::Rolling), true), CONFIG);
+        assert_eq!(placed(&with, "shop", &view(RolloutStrategy::Canary), true), with);
+        assert_eq!(placed(&with, "shop", &view(RolloutStrategy::Rolling), true), CONFIG);
     }
 
     #[test]
     fn settings_of_the_administrator_stay_in_charge() {
         let own = CONFIG.replace("mode http", "load-server-state-from-file global");
-        assert_eq!(placed(&own, "api", &view(Strategy::Canary), true), own);
-        assert_eq!(placed(&own, "shop", &view(Strategy::Canary), false), own);
+        assert_eq!(placed(&own, "api", &view(RolloutStrategy::Canary), true), own);
+        assert_eq!(placed(&own, "shop", &view(RolloutStrategy::Canary), false), own);
     }
 }

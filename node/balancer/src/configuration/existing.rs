@@ -72,8 +72,9 @@ pub fn rewritten(
         if let Kind::Member(node, address) = &server.kind {
             has_relative_port = address.relative_port.is_some();
             let second_line = |line: &str, first: &BalancerServer, host: &str| {
-                let second =
-                    nodes.clone().find(|it| it.name == Slot::Second.of(&first.name).to_string())?;
+                let second = nodes
+                    .clone()
+                    .find(|it| it.name == Slot::Second.with_name(&first.name).to_string())?;
                 Some((
                     copy_for(backend, line, second, &format!("{host}:{}", second.port?)),
                     Some(second),
@@ -225,7 +226,7 @@ fn completed<'a>(
         return Err("an option has a variable that may be empty, or stand for several words. Write the options out".to_owned());
     }
     let (instance, asked) =
-        (node.slot.of(&reading.view.group).to_string(), reading.asks_for(&options));
+        (node.slot.with_name(&reading.view.group).to_string(), reading.asks_for(&options));
     let is_at_port = options.value("agent-port").and_then(|it| reading.variables.value(it))
         == Some(port.to_string());
     let has_agent = options.switch("agent-check") == Some(true);

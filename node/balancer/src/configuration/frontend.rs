@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use baton_rollout::agent::visit::Site;
+use baton_rollout::agent::visit::BalancerSite;
 
 use super::syntax::{has_open_target, is_used, keyword, sections, target, words};
 use crate::entrance::{self, Entrance, Found, Trace};
@@ -22,7 +22,7 @@ pub(crate) fn entrance(config: &str, backend: &str, file: &Path) -> Found {
         let binds = section.iter().filter(|it| keyword(it) == "bind");
         binds.filter(|it| words(it).all(|word| word != "accept-proxy")).filter_map(move |bind| {
             let address = entrance::local_address(words(bind).nth(1)?.split(',').next()?)?;
-            let site = Site {
+            let site = BalancerSite {
                 headers: Default::default(),
                 host: host.clone()?,
                 is_https: words(bind).any(|it| it == "ssl"),

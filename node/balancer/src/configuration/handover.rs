@@ -1,8 +1,8 @@
 //! End of an `--apply`: the node beside HAProxy gets the backend, and keeps its servers up to date from then on.
 
 use baton_base::collect::CollectTree as _;
-use baton_rollout::agent::listing::{Entry, List};
-use baton_rollout::fleet::group::Ports;
+use baton_rollout::agent::server_list::{ServerList, ServerListEntry};
+use baton_rollout::cluster::group::Ports;
 use baton_rollout::slot::{SideBySide, Slot};
 
 use super::installation::Installation;
@@ -56,11 +56,12 @@ pub(super) async fn hand_over(
 }
 
 /// Returns the servers of a view as a list.
-pub fn list_of(view: &BalancerView, nodes: &[NodeView]) -> List {
+pub fn list_of(view: &BalancerView, nodes: &[NodeView]) -> ServerList {
     let lookup = lookup();
     let entry = |node: &NodeView| {
-        let of_slot =
-            |slot: Slot| view.servers.iter().find(|it| it.name == slot.of(&node.name).to_string());
+        let of_slot = |slot: Slot| {
+            view.servers.iter().find(|it| it.name == slot.with_name(&node.name).to_string())
+        };
         let (first, second) = (of_slot(Slot::First)?, of_slot(Slot::Second).and_then(|it| it.port));
         let ports = Ports {
             service: first.port,
@@ -69,7 +70,10 @@ pub fn list_of(view: &BalancerView, nodes: &[NodeView]) -> List {
         };
         let host = first.host.clone()?;
         let ip = lookup(host.trim_matches(['[', ']'])).first().copied();
-        Some((node.name.parse().ok()?, Entry { node: node.id.parse().ok()?, host, ip, ports }))
+        Some((
+            node.name.parse().ok()?,
+            ServerListEntry { node: node.id.parse().ok()?, host, ip, ports },
+        ))
     };
     nodes.iter().filter_map(entry).collect_map()
 }

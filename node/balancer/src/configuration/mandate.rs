@@ -7,8 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
-use baton_rollout::agent::listing::List;
-use baton_rollout::fleet::group::Ports;
+use baton_rollout::agent::server_list::ServerList;
+use baton_rollout::cluster::group::Ports;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +53,7 @@ pub struct Mandate {
     /// Ports that the servers had at the `--apply`. No server gets in with others.
     pub ports: Vec<Ports>,
     /// Servers that the backend has.
-    pub list: List,
+    pub list: ServerList,
     /// Texts of the file before and after a change whose trial has not ended.
     pub untried: Option<[String; 2]>,
     /// New ports of that change.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::agent::listing::List;
+use baton_rollout::agent::server_list::ServerList;
 
 use super::apply::run_reload;
 use super::installation::Installation;
@@ -34,7 +34,7 @@ impl Relisting<'_> {
     ///
     /// # Errors
     /// The list is as it was, for this reason.
-    pub(crate) async fn change_haproxy(&mut self, next: &List) -> Result<(), String> {
+    pub(crate) async fn change_haproxy(&mut self, next: &ServerList) -> Result<(), String> {
         let haproxy = Installation::of(&self.mandate.file).map_err(|it| it.message)?;
         let before = haproxy.read().map_err(|it| it.message)?;
         let view = self.client.balancer(self.group).await.map_err(|it| it.message)?;
@@ -94,7 +94,7 @@ impl Relisting<'_> {
         haproxy: &Installation,
         text: &str,
         view: &BalancerView,
-        next: &List,
+        next: &ServerList,
     ) -> Result<String, String> {
         let Mandate { backend, further, no_cookie, list, .. } = &self.mandate;
         let request = Request {
@@ -140,19 +140,19 @@ impl Relisting<'_> {
 }
 
 /// Returns the ports that change, and those of the slots that are added to a server with two.
-fn new_ports(list: &List, next: &List) -> NextPorts {
-    let slots = next
-        .iter()
-        .flat_map(|(name, entry)| entry.ports.balanced().map(move |slot| (name, entry, slot)));
+fn new_ports(list: &ServerList, next: &ServerList) -> NextPorts {
+    let slots = next.iter().flat_map(|(name, entry)| {
+        entry.ports.balanced_slots().map(move |slot| (name, entry, slot))
+    });
     let moved = slots.filter_map(|(name, entry, slot)| {
-        let port = entry.ports.of(slot)?;
-        let listed = list.get(name).filter(|it| it.ports.balanced().any(|own| own == slot));
+        let port = entry.ports.for_slot(slot)?;
+        let listed = list.get(name).filter(|it| it.ports.balanced_slots().any(|own| own == slot));
         let is_new = match listed {
-            Some(listed) => listed.ports.of(slot)? != port,
+            Some(listed) => listed.ports.for_slot(slot)? != port,
             // Only the agent knows which of two slots serves.
-            None => entry.ports.agent_check.is_some() && entry.ports.balanced().count() > 1,
+            None => entry.ports.agent_check.is_some() && entry.ports.balanced_slots().count() > 1,
         };
-        is_new.then(|| (slot.of(name).to_string(), port))
+        is_new.then(|| (slot.with_name(name).to_string(), port))
     });
     moved.collect_map()
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::NodeName;
-use baton_rollout::agent::listing::{Entry, List};
+use baton_rollout::agent::server_list::{ServerList, ServerListEntry};
 use baton_rollout::slot::Slot;
 
 use super::edit::Edit;
@@ -13,22 +13,22 @@ use super::syntax::{keyword, lines_of, with_word_at, words};
 use baton_api::view::{BalancerServer, BalancerView};
 
 /// Returns the servers of a list, each at the address where it has proved its key.
-pub(super) fn servers(list: &List) -> Vec<BalancerServer> {
-    let slots = list
-        .iter()
-        .flat_map(|(name, entry)| entry.ports.balanced().map(move |slot| (name, entry, slot)));
-    let server = |(name, entry, slot): (&NodeName, &Entry, Slot)| BalancerServer {
-        name: slot.of(name).to_string(),
+pub(super) fn servers(list: &ServerList) -> Vec<BalancerServer> {
+    let slots = list.iter().flat_map(|(name, entry)| {
+        entry.ports.balanced_slots().map(move |slot| (name, entry, slot))
+    });
+    let server = |(name, entry, slot): (&NodeName, &ServerListEntry, Slot)| BalancerServer {
+        name: slot.with_name(name).to_string(),
         slot,
         host: Some(host(entry)),
-        port: entry.ports.of(slot),
+        port: entry.ports.for_slot(slot),
         agent_port: entry.ports.agent_check,
         state: None,
     };
     slots.map(server).collect()
 }
 
-fn host(entry: &Entry) -> String {
+fn host(entry: &ServerListEntry) -> String {
     match entry.ip {
         Some(IpAddr::V6(ip)) => format!("[{ip}]"),
         Some(ip) => ip.to_string(),
@@ -44,9 +44,9 @@ pub(super) fn changed(
     edit: &Edit<'_>,
     text: &str,
     backends: &[&str],
-    [old, new]: [&List; 2],
+    [old, new]: [&ServerList; 2],
 ) -> Result<String, String> {
-    let with = |list: &List, text: &str| {
+    let with = |list: &ServerList, text: &str| {
         let view = BalancerView { servers: servers(list), ..edit.view.clone() };
         Edit { view: &view, ..*edit }.of(text).map(|edited| edited.text)
     };
@@ -79,7 +79,7 @@ fn rewritten(
 }
 
 /// Puts the new address wherever a line has the old one. Any other address is a person's choice, such as a second network.
-fn readdressed(line: &str, old: &Entry, new: &Entry) -> String {
+fn readdressed(line: &str, old: &ServerListEntry, new: &ServerListEntry) -> String {
     let (before, after) = (host(old), host(new));
     let bare = |host: &str| host.trim_matches(['[', ']']).to_owned();
     let mut result = line.to_owned();
@@ -122,17 +122,18 @@ fn with_state_file(edit: &Edit<'_>, text: &str, backend: &str) -> String {
 #[cfg(test)]
 mod tests {
     use baton_base::id::NodeId;
-    use baton_rollout::fleet::group::Ports;
+    use baton_rollout::cluster::group::Ports;
 
     use super::super::files::Files;
     use super::super::{Request, lookup};
     use super::*;
 
-    fn list(servers: &[(u8, u8)]) -> List {
+    fn list(servers: &[(u8, u8)]) -> ServerList {
         let entry = |(number, at): &(u8, u8)| {
             let ports = Ports { service: Some(8000), agent_check: Some(7401), side_by_side: None };
             let host = format!("10.0.0.{at}");
-            let entry = Entry { node: NodeId([*number; 32]), ip: host.parse().ok(), host, ports };
+            let entry =
+                ServerListEntry { node: NodeId([*number; 32]), ip: host.parse().ok(), host, ports };
             (format!("web{number}").parse().unwrap(), entry)
         };
         servers.iter().map(entry).collect()

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use baton_rollout::agent::balancer::AgentLink;
-use baton_rollout::released_text;
+use baton_rollout::agent::balancer::AgentCheckState;
+use baton_rollout::legacy_text;
 use baton_rollout::slot::Slot;
 
 use crate::checks::{CheckedServer, Checks};
@@ -112,7 +112,7 @@ impl Trial<'_> {
             Err(failed) => return failed.exit != Exit::Refused,
         };
         let node = &server.name.name;
-        let second = Slot::Second.of(node).to_string();
+        let second = Slot::Second.with_name(node).to_string();
         let has_second = self.view.servers.iter().any(|it| it.name == second);
         let mut own = rollout.nodes.iter().filter(|it| it.name == node.as_str());
         own.any(|it| match it.ready_in {
@@ -126,14 +126,16 @@ impl Trial<'_> {
     fn warning(&self, server: &BalancerServer, now: &CheckedServer) -> Option<String> {
         let (name, seen) = (&server.name, &now.seen);
         match server.agent_port {
-            Some(port) if seen.agent == AgentLink::Unreachable && server.slot == Slot::First => {
+            Some(port)
+                if seen.agent == AgentCheckState::Unreachable && server.slot == Slot::First =>
+            {
                 Some(format!(
                     "HAProxy cannot reach the agent of {name}, so it does not learn whether the service is ready, and no drain \
                  succeeds. Open tcp/{port} on {name}, and see that baton runs there"
                 ))
             }
             // The agent takes an empty slot down itself, so this is a service that should get requests, if the group has a release.
-            _ if released_text::fails_check(&seen.state) && self.view.has_process.is_some() => {
+            _ if legacy_text::fails_check(&seen.state) && self.view.has_process.is_some() => {
                 Some(format!("{name} is {}, so HAProxy sends nothing to it", seen.state))
             }
             _ => None,

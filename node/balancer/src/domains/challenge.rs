@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use baton_rollout::agent::certificate::Lead;
-use baton_rollout::agent::reach::is_private;
+use baton_rollout::agent::address_choice::is_private;
+use baton_rollout::agent::certificate::DomainTarget;
 use baton_rollout::domain::Domain;
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -28,7 +28,7 @@ const WITHIN: Duration = Duration::from_secs(5);
 const ADDRESSES_MAX: usize = 16;
 
 /// Returns where a domain leads, with the address that decides this.
-pub async fn lead_of(domain: &Domain) -> io::Result<(Lead, Option<IpAddr>)> {
+pub async fn lead_of(domain: &Domain) -> io::Result<(DomainTarget, Option<IpAddr>)> {
     let directory = Path::new(WEBROOT).join(PATH);
     Access::Public.directory(&directory)?;
     let mut file = temporary_file(&directory, "baton-")?;
@@ -41,13 +41,13 @@ pub async fn lead_of(domain: &Domain) -> io::Result<(Lead, Option<IpAddr>)> {
     let addresses = found.ok().and_then(Result::ok).into_iter().flatten().take(ADDRESSES_MAX);
     let tries = addresses.map(async |address| {
         let lead = match timeout(WITHIN, fetch(domain, address, &name)).await {
-            Ok(Some(text)) if text == expected => Lead::Here,
-            Ok(Some(_)) => Lead::Elsewhere,
-            Ok(None) | Err(_) => Lead::Unreachable,
+            Ok(Some(text)) if text == expected => DomainTarget::Here,
+            Ok(Some(_)) => DomainTarget::Elsewhere,
+            Ok(None) | Err(_) => DomainTarget::Unreachable,
         };
         (lead, Some(address.ip()))
     });
-    Ok(join_all(tries).await.into_iter().max().unwrap_or((Lead::Nowhere, None)))
+    Ok(join_all(tries).await.into_iter().max().unwrap_or((DomainTarget::Nowhere, None)))
 }
 
 /// Returns the body of any answer; `None` if there is none.

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use baton_base::id::GroupName;
 use baton_base::text::shorten;
-use baton_rollout::agent::certificate::{Attempts, Lead, Validity};
+use baton_rollout::agent::certificate::{CertificateAttempts, DomainTarget, Validity};
+use baton_rollout::cluster::balancers::{CertificateState, TROUBLE_BYTES_MAX, Urgency};
 use baton_rollout::domain::Domain;
-use baton_rollout::fleet::balancers::{CertificateState, TROUBLE_BYTES_MAX, Urgency};
 use serde::{Deserialize, Serialize};
 
 use super::{Grant, certbot, challenge};
@@ -28,7 +28,7 @@ const LOOK_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Attempts for one domain, as the disk has them.
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
-    attempts: Attempts,
+    attempts: CertificateAttempts,
     /// Reason why the last one has failed.
     failure: Option<String>,
 }
@@ -37,7 +37,7 @@ struct Record {
 #[derive(Clone, Copy)]
 struct Look {
     at: Instant,
-    lead: Lead,
+    lead: DomainTarget,
     address: Option<IpAddr>,
 }
 
@@ -74,7 +74,7 @@ impl Keeper {
     pub fn hurry(&mut self) {
         self.asked_at = Instant::now();
         self.looks.clear();
-        self.records.values_mut().for_each(|it| it.attempts.hurry());
+        self.records.values_mut().for_each(|it| it.attempts.reset_backoff());
     }
 
     /// Takes the next step for a domain. Returns its state; `None` if that is about to change.
@@ -94,7 +94,7 @@ impl Keeper {
         if validity.is_some_and(|it| it.urgency(clock::wall()).is_none()) {
             self.looks.remove(domain);
             if let Some(record) = self.records.get_mut(domain) {
-                record.attempts.hurry();
+                record.attempts.reset_backoff();
                 record.failure = None;
             }
             return Ok(Some(CertificateState { valid_until, trouble: None }));
@@ -139,29 +139,32 @@ impl Keeper {
                 let (lead, address) = challenge::lead_of(domain)
                     .await
                     .map_err(|error| format!("{}: {error}", challenge::WEBROOT))?;
-                if lead == Lead::Here && last.is_some_and(|it| it.lead != Lead::Here) {
-                    self.records.entry(domain.clone()).or_default().attempts.hurry();
+                if lead == DomainTarget::Here
+                    && last.is_some_and(|it| it.lead != DomainTarget::Here)
+                {
+                    self.records.entry(domain.clone()).or_default().attempts.reset_backoff();
                 }
                 Look { at: Instant::now(), lead, address }
             }
         };
         self.looks.insert(domain.clone(), look);
         let is_settled = look.at.duration_since(self.asked_at) >= SETTLES_WITHIN;
-        Ok((is_settled || matches!(look.lead, Lead::Here | Lead::Nowhere)).then_some(look))
+        Ok((is_settled || matches!(look.lead, DomainTarget::Here | DomainTarget::Nowhere))
+            .then_some(look))
     }
 
     /// Lets certbot ask the authority if that is due. Returns whether it was.
     async fn attempt(
         &mut self,
         domain: &Domain,
-        lead: Lead,
+        lead: DomainTarget,
         before: Option<Validity>,
     ) -> Result<bool, String> {
         let record = self.records.entry(domain.clone()).or_default();
         if !record.attempts.is_due(clock::wall(), lead) {
             return Ok(false);
         }
-        record.attempts.begin(clock::wall());
+        record.attempts.record(clock::wall());
         record.failure = Some("baton was stopped while certbot ran".to_owned());
         self.store()?;
         let is_new =
@@ -190,26 +193,26 @@ impl Keeper {
         let failure = failure.unwrap_or("the attempts of this hour are used up");
         let follows = "and the certificate follows by itself";
         match look.lead {
-            Lead::Nowhere => {
+            DomainTarget::Nowhere => {
                 (Urgency::Awaited, format!("Set this record in DNS, {follows}: {record}"))
             }
-            Lead::Elsewhere => (
+            DomainTarget::Elsewhere => (
                 Urgency::Awaited,
                 format!(
                     "It leads to {address}, which does not pass challenges to this balancer. If that is a balancer of {group}, open tcp/80 between the two. Otherwise set this record in its place, {follows}: {record}"
                 ),
             ),
-            Lead::Unreachable => (
+            DomainTarget::Unreachable => (
                 Urgency::Overdue,
                 format!(
                     "It leads to {address}, which takes no connection at port 80, and the last attempt has failed: {failure}. Open tcp/80 and tcp/443 there, or set this record, {follows}: {record}"
                 ),
             ),
-            Lead::Here => (
+            DomainTarget::Here => (
                 Urgency::Overdue,
                 format!(
                     "The last attempt has failed: {failure}. Details are in /var/log/letsencrypt. baton tries again by itself; to hurry that: baton group set {group} --domain {}",
-                    grant.domains.in_words().replace(' ', "")
+                    grant.domains.describe().replace(' ', "")
                 ),
             ),
         }

@@ -18,9 +18,9 @@ use std::path::PathBuf;
 
 use baton_base::id::{GroupName, NodeId};
 use baton_host::site::Edition;
-use baton_rollout::behind::Behind;
+use baton_rollout::cluster::settings::definition::GroupDomains;
 use baton_rollout::domain::Domain;
-use baton_rollout::fleet::settings::definition::Domains;
+use baton_rollout::external_balancer::ExternalBalancer;
 use serde::{Deserialize, Serialize};
 
 pub use baton_host::line_files::domain_directory as own_lines;
@@ -34,12 +34,12 @@ const DIRECTORY: &str = "/etc/baton/domains";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// Domains to serve.
-    pub domains: Domains,
+    pub domains: GroupDomains,
     /// File of nginx for the site.
     pub file: PathBuf,
     /// Outer balancer whose requests nginx passes to this server's own slots.
     #[serde(default)]
-    pub behind: Option<Behind>,
+    pub behind: Option<ExternalBalancer>,
     /// Whether the site gets each request at port 80 for which nginx has no other one.
     #[serde(default)]
     pub is_default_server: bool,
@@ -144,7 +144,7 @@ pub struct Site {
     pub has_http2_directive: bool,
     /// Outer balancer, if nginx serves only its own server.
     #[serde(default)]
-    pub behind: Option<Behind>,
+    pub behind: Option<ExternalBalancer>,
     /// Whether the site gets each request at port 80 for which nginx has no other one.
     #[serde(default)]
     pub is_default_server: bool,

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use baton_base::id::GroupName;
-use baton_rollout::agent::listing::List;
-use baton_rollout::agent::remark::{Effect, Remark};
+use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
+use baton_rollout::agent::server_list::ServerList;
 
 use super::contract::Sources;
 use super::files::{Files, Places, agent_in, own_upstream, servers_in};
@@ -125,15 +125,17 @@ pub async fn apply(caller: &Caller, request: &Request) -> Result<Applied, Failed
     );
     for remark in review.remarks() {
         let is_first_step = first_step.as_ref() == Some(&remark);
-        let Remark { effect, problem, fix } = remark;
+        let BalancerConfigWarning { effect, problem, fix } = remark;
         match effect {
             // A first step is no warning.
-            Effect::Unused if view.is_http2 => {
+            ConfigImpact::Unused if view.is_http2 => {
                 words +=
                     &format!("\nFor gRPC, write in a location of your site:  grpc_pass {backend};")
             }
-            Effect::Unused if is_first_step => words += &format!("\nnext, {fix}"),
-            _ if effect == Effect::Unused || effect.matters(view.has_process, view.strategy) => {
+            ConfigImpact::Unused if is_first_step => words += &format!("\nnext, {fix}"),
+            _ if effect == ConfigImpact::Unused
+                || effect.matters(view.has_process, view.strategy) =>
+            {
                 warnings.push(format!("{problem}\n    {fix}"))
             }
             _ => {}
@@ -307,7 +309,7 @@ async fn readdress(
 }
 
 /// Refuses a group with a server that nginx could not reach, or that could not be drained.
-fn check_list(view: &BalancerView, list: &List) -> Result<(), String> {
+fn check_list(view: &BalancerView, list: &ServerList) -> Result<(), String> {
     let group = &view.group;
     if list.is_empty() {
         return Err(format!("{group} has no server with an address"));
@@ -328,7 +330,7 @@ fn choose<'a>(
     config: &'a Directive<'a>,
     layout: &Layout,
     request: &Request,
-    list: &List,
+    list: &ServerList,
     lookup: Lookup<'_>,
 ) -> Result<Option<&'a Directive<'a>>, String> {
     if let Some(known) = &layout.upstream {

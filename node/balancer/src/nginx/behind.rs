@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use baton_base::id::GroupName;
-use baton_rollout::behind::{Behind, HEALTH_PATH};
+use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH};
 
 use super::files::own_upstream;
 
@@ -21,7 +21,7 @@ pub(super) const DROPPED: [&str; 4] =
 pub(super) const CHECK_OF_SERVICE: &str = "@baton-service";
 
 /// Returns the lines for the block `http`. `prefix` is the beginning of the group's variables.
-pub(super) fn variables(prefix: &str, behind: &Behind) -> String {
+pub(super) fn variables(prefix: &str, behind: &ExternalBalancer) -> String {
     let networks = String::from_iter(behind.networks.iter().map(|it| format!("{it} 1; ")));
     format!(
         "geo $realip_remote_addr ${prefix}_outer {{ default 0; {networks}}}\n\
@@ -44,7 +44,7 @@ pub(super) struct Health {
 /// depend on the daemon.
 pub(super) fn lines(
     group: &GroupName,
-    behind: &Behind,
+    behind: &ExternalBalancer,
     Health { agent, is_withdrawn }: Health,
 ) -> String {
     let otherwise = if is_withdrawn {

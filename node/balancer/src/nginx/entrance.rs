@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::limits::PAGE_BYTES_MAX;
-use baton_rollout::agent::visit::Site;
+use baton_rollout::agent::visit::BalancerSite;
 
 use super::blocks::Block;
 use super::files::Places;
@@ -64,7 +64,7 @@ pub(super) fn among(users: &[Block<'_>]) -> Option<Entrance> {
         listens.retain(|words| !words.iter().any(|it| matches!(*it, "proxy_protocol" | "quic")));
         listens.into_iter().filter_map(move |words| {
             let address = entrance::local_address(words.get(1)?)?;
-            let site = Site {
+            let site = BalancerSite {
                 headers: headers(block, host.as_deref(), (address.port(), words.contains(&"ssl"))),
                 host: host.clone(),
                 is_https: words.contains(&"ssl"),

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeName};
-use baton_rollout::behind::Behind;
-use baton_rollout::fleet::canary::Weight;
+use baton_rollout::cluster::canary::Weight;
+use baton_rollout::external_balancer::ExternalBalancer;
 use baton_rollout::slot::{ServerName, Slot};
 
 use super::contract::{Contract, Sources};
@@ -129,7 +129,7 @@ pub(super) type Servers = BTreeMap<ServerName, (SocketAddr, Option<Weight>)>;
 pub(crate) type Shares = Vec<(NodeName, u32)>;
 
 /// Returns the address of the health path of the first server in a list.
-pub(super) fn agent_in(list: &baton_rollout::agent::listing::List) -> Option<SocketAddr> {
+pub(super) fn agent_in(list: &baton_rollout::agent::server_list::ServerList) -> Option<SocketAddr> {
     list.values().find_map(|it| Some(SocketAddr::new(it.ip?, it.ports.agent_check?)))
 }
 
@@ -224,7 +224,7 @@ impl Files<'_> {
         if self.is_closed { baton_host::nginx::maintenance::REFUSAL } else { "" }
     }
 
-    fn behind(&self) -> Option<&Behind> {
+    fn behind(&self) -> Option<&ExternalBalancer> {
         self.site?.behind.as_ref()
     }
 
@@ -274,7 +274,7 @@ impl Files<'_> {
 
     /// Whether the other slot of a server stands for it.
     fn is_idle(&self, name: &ServerName) -> bool {
-        let other = self.servers.get(&name.slot.other().of(&name.name));
+        let other = self.servers.get(&name.slot.other().with_name(&name.name));
         other.is_some_and(|(_, weight)| weight.is_some() || name.slot == Slot::Second)
     }
 

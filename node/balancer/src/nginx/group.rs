@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::agent::balancer::{OF_NGINX, Server, Weighting};
-use baton_rollout::agent::remark::{Effect, Remark};
-use baton_rollout::agent::requests::{Details, RequestCount};
+use baton_rollout::agent::balancer::{BackendServer, NGINX_ALGORITHM_PREFIX, Weighting};
+use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
+use baton_rollout::agent::request_counts::{Details, RequestCount};
 use baton_rollout::agent::routes::{RouteCount, RouteTable};
-use baton_rollout::agent::visit::Site;
-use baton_rollout::fleet::suspension::{Closure, SiteClosure};
+use baton_rollout::agent::visit::BalancerSite;
+use baton_rollout::cluster::suspension::{ClosureReport, SiteClosure};
 use baton_rollout::slot::ServerName;
 
 use super::contract::Sources;
@@ -42,7 +42,7 @@ pub(super) struct Group {
     /// Whether the last server was drained, and none has got users since.
     is_withdrawn: bool,
     /// State of the sites in a maintenance.
-    pub(super) closure: Option<Closure>,
+    pub(super) closure: Option<ClosureReport>,
     /// Servers that nginx has got last.
     loaded: Servers,
     /// Servers in the group's file. They differ from the loaded ones while none of those gets users.
@@ -52,7 +52,7 @@ pub(super) struct Group {
     loaded_sources: Sources,
     layout: Layout,
     own: OwnLines,
-    pub(super) remarks: Vec<Remark>,
+    pub(super) remarks: Vec<BalancerConfigWarning>,
     log: Log,
     routes: RouteTable<()>,
     requests: Option<BTreeMap<ServerName, Requests>>,
@@ -119,7 +119,7 @@ impl Group {
         if let Ok(mandate) = &self.mandate {
             self.lanes.ask(&self.name, &mandate.list, mandate.is_shared).await;
             self.is_withdrawn = (self.is_withdrawn
-                || self.lanes.0.values().any(|(_, lane)| lane.drains()))
+                || self.lanes.0.values().any(|(_, lane)| lane.is_draining()))
                 && self.lanes.wanted().values().all(|(_, weight)| weight.is_none());
         }
         self.sources = if self.has_contract() { self.lanes.sources() } else { Sources::new() };
@@ -182,7 +182,7 @@ impl Group {
         self.remarks = self.mandate.as_ref().map(remarks).unwrap_or_default();
     }
 
-    pub(super) fn site(&self) -> Option<Site> {
+    pub(super) fn site(&self) -> Option<BalancerSite> {
         self.layout.entrance.as_ref().map(|it| it.site.clone())
     }
 
@@ -307,7 +307,7 @@ impl Group {
         let goes_around = self
             .remarks
             .iter()
-            .any(|remark| matches!(remark.effect, Effect::Around | Effect::Unused));
+            .any(|remark| matches!(remark.effect, ConfigImpact::Around | ConfigImpact::Unused));
         let state = |id| match self.closure {
             _ if !self.layout.can_close || goes_around => (id, SiteClosure::Incomplete),
             Some((known, SiteClosure::Closed)) if known == id => (id, SiteClosure::Closed),
@@ -322,7 +322,7 @@ impl Group {
         &self,
         held: &BTreeMap<u32, Held>,
         targets: &BTreeMap<u32, BTreeSet<SocketAddr>>,
-    ) -> Result<BTreeMap<ServerName, Server>, String> {
+    ) -> Result<BTreeMap<ServerName, BackendServer>, String> {
         self.mandate.as_ref().map_err(Clone::clone)?;
         self.layout.upstream.as_ref().ok_or_else(|| self.unknown())?;
         let in_use = self.targets().collect_set();
@@ -333,8 +333,12 @@ impl Group {
         let is_last_resort = self.is_behind_another()
             && self.lanes.wanted().values().all(|(_, weight)| weight.is_none());
         let server = |(name, (at, weight)): (&ServerName, &(SocketAddr, Option<_>))| {
-            let mut server =
-                self.lanes.0.get(name)?.1.seen(*at, weight.filter(|_| !is_last_resort));
+            let mut server = self
+                .lanes
+                .0
+                .get(name)?
+                .1
+                .to_backend_server(*at, weight.filter(|_| !is_last_resort));
             if !server.sends && self.loaded_sources.values().any(|instances| instances.contains(at))
             {
                 (server.sends, server.state) = (true, "UP, for the files of its pages".to_owned());
@@ -355,7 +359,8 @@ impl Group {
                 own.and_then(|requests| requests.stalled),
             );
             if let Some(method) = &self.layout.method {
-                server.weighting = Weighting::Ignored { algorithm: format!("{OF_NGINX}{method}") };
+                server.weighting =
+                    Weighting::Ignored { algorithm: format!("{NGINX_ALGORITHM_PREFIX}{method}") };
             }
             Some((name.clone(), server))
         };

@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use baton_rollout::agent::requests::{Details, RequestCount};
-use baton_rollout::agent::routes::{self, Outcome};
+use baton_rollout::agent::request_counts::{Details, RequestCount};
+use baton_rollout::agent::routes::{self, RequestOutcome};
 use rustix::fs::{Mode, OFlags};
 
 use super::contract::OTHER_RELEASE;
@@ -27,7 +27,7 @@ const HANGS_AFTER: f64 = 1.0;
 #[derive(Debug, Default)]
 pub(super) struct Ended {
     pub(super) count: RequestCount,
-    pub(super) routes: BTreeMap<(String, Outcome), u32>,
+    pub(super) routes: BTreeMap<(String, RequestOutcome), u32>,
 }
 
 /// Reader of one log.
@@ -126,15 +126,15 @@ pub(super) fn counts(lines: &str, upstream: &str) -> BTreeMap<SocketAddr, Ended>
             let ended = counts.entry(address).or_default();
             ended.count += count;
             let outcome = match status.parse::<u16>() {
-                Ok(status @ 400..) => Outcome::Error(status),
+                Ok(status @ 400..) => RequestOutcome::Error(status),
                 Ok(_) if count.details.redirected > 0 && marks.starts_with("cookie") => {
-                    Outcome::CookieRedirect
+                    RequestOutcome::CookieRedirect
                 }
-                Ok(_) => Outcome::Served,
-                Err(_) if has_waited() => Outcome::Hung,
+                Ok(_) => RequestOutcome::Served,
+                Err(_) if has_waited() => RequestOutcome::Hung,
                 Err(_) => continue,
             };
-            *ended.routes.entry((routes::fold(request), outcome)).or_default() += 1;
+            *ended.routes.entry((routes::normalize(request), outcome)).or_default() += 1;
         }
     }
     counts

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId};
-use baton_rollout::agent::balancer::AgentLink;
-use baton_rollout::agent::listing::List;
-use baton_rollout::agent::steering::{
-    ASKS_FOR_RELEASE, Answer, Lane, file_sources, last_resort, weights,
+use baton_rollout::agent::balancer::AgentCheckState;
+use baton_rollout::agent::server_list::ServerList;
+use baton_rollout::agent::upstream_selection::{
+    AgentCheckResponse, RELEASE_QUERY_SUFFIX, UpstreamState, fallback_servers, file_sources,
+    weights,
 };
-use baton_rollout::fleet::canary::Weight;
+use baton_rollout::cluster::canary::Weight;
 use baton_rollout::slot::ServerName;
 use futures::StreamExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -34,34 +35,36 @@ const AT_ONCE_MAX: usize = 128;
 
 /// Knowledge of the servers of one group, each with the address that nginx is to use.
 #[derive(Default)]
-pub(super) struct Lanes(pub(super) BTreeMap<ServerName, (SocketAddr, Lane)>);
+pub(super) struct Lanes(pub(super) BTreeMap<ServerName, (SocketAddr, UpstreamState)>);
 
 impl Lanes {
     pub(super) fn resumed(servers: &Servers) -> Self {
         Self(
             servers
                 .iter()
-                .map(|(name, (at, weight))| (name.clone(), (*at, Lane::resumed(*weight))))
+                .map(|(name, (at, weight))| (name.clone(), (*at, UpstreamState::resumed(*weight))))
                 .collect_map(),
         )
     }
 
     /// Adds a server that is to be tried first at the address that a person's upstream has for it.
     pub(super) fn begin_at(&mut self, name: ServerName, at: SocketAddr) {
-        let lane = Lane::new(name.slot);
+        let lane = UpstreamState::new(name.slot);
         self.0.insert(name, (at, lane));
     }
 
     /// Asks each server of the list once, and forgets the others. `is_shared` says whether the group has other balancers, too.
-    pub(super) async fn ask(&mut self, group: &GroupName, list: &List, is_shared: bool) {
+    pub(super) async fn ask(&mut self, group: &GroupName, list: &ServerList, is_shared: bool) {
         let own = Vec::from_iter(
             if_addrs::get_if_addrs().unwrap_or_default().iter().map(if_addrs::Interface::ip),
         );
         let mut questions = Vec::new();
-        for (node, entry, slot) in
-            list.iter().flat_map(|(node, it)| it.ports.balanced().map(move |slot| (node, it, slot)))
+        for (node, entry, slot) in list
+            .iter()
+            .flat_map(|(node, it)| it.ports.balanced_slots().map(move |slot| (node, it, slot)))
         {
-            let (Some(ip), Some(port), name) = (entry.ip, entry.ports.of(slot), slot.of(node))
+            let (Some(ip), Some(port), name) =
+                (entry.ip, entry.ports.for_slot(slot), slot.with_name(node))
             else {
                 continue;
             };
@@ -72,8 +75,10 @@ impl Lanes {
                 .into_iter()
                 .chain([ip]);
             let mut places = Vec::from_iter(ips.map(|ip| SocketAddr::new(ip, port)));
-            let (old, lane) =
-                self.0.remove(&name).map_or((None, Lane::new(slot)), |(at, lane)| (Some(at), lane));
+            let (old, lane) = self
+                .0
+                .remove(&name)
+                .map_or((None, UpstreamState::new(slot)), |(at, lane)| (Some(at), lane));
             places.sort_by_key(|it| Some(*it) != old);
             let usual = places.first().copied().unwrap_or(SocketAddr::new(ip, port));
             // The hash for canaries goes by the address, so all balancers need the same.
@@ -82,7 +87,7 @@ impl Lanes {
             }
             let agent = entry.ports.agent_check.map(|port| SocketAddr::new(ip, port));
             questions.push(async move {
-                let (mut lane, instance) = (lane, slot.of(group).to_string());
+                let (mut lane, instance) = (lane, slot.with_name(group).to_string());
                 let ((answer, release), open) =
                     tokio::join!(ask_agent(agent, &instance), first_open(&places));
                 lane.observe(&answer, open.is_some());
@@ -117,7 +122,7 @@ impl Lanes {
     pub(super) fn for_disk(&self, before: &Servers) -> Servers {
         let mut servers = self.wanted();
         if used(&servers).is_empty() {
-            let chosen = last_resort(&servers.keys().cloned().collect_set(), &used(before));
+            let chosen = fallback_servers(&servers.keys().cloned().collect_set(), &used(before));
             for (name, (_, weight)) in &mut servers {
                 *weight = chosen.contains(name).then_some(Weight::FULL);
             }
@@ -144,8 +149,13 @@ async fn first_open(places: &[SocketAddr]) -> Option<SocketAddr> {
 }
 
 /// Returns the state of an instance, and its release if the agent names that.
-async fn ask_agent(agent: Option<SocketAddr>, instance: &str) -> (Answer, Option<ReleaseId>) {
-    let Some(agent) = agent else { return (Answer::Nothing(AgentLink::Missing), None) };
+async fn ask_agent(
+    agent: Option<SocketAddr>,
+    instance: &str,
+) -> (AgentCheckResponse, Option<ReleaseId>) {
+    let Some(agent) = agent else {
+        return (AgentCheckResponse::Unknown(AgentCheckState::Missing), None);
+    };
     let ask = async |end: &str| {
         let began = Instant::now();
         let (mut stream, mut answer) = (TcpStream::connect(agent).await?, String::new());
@@ -156,21 +166,23 @@ async fn ask_agent(agent: Option<SocketAddr>, instance: &str) -> (Answer, Option
         }
         stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await.map(|_| answer)
     };
-    let mut answered = timeout(ANSWERS_WITHIN, ask(ASKS_FOR_RELEASE)).await;
+    let mut answered = timeout(ANSWERS_WITHIN, ask(RELEASE_QUERY_SUFFIX)).await;
     if matches!(&answered, Ok(Ok(answer)) if answer.is_empty()) {
         answered = timeout(ANSWERS_WITHIN, ask("")).await;
     }
-    let Ok(Ok(answer)) = answered else { return (Answer::Nothing(AgentLink::Unreachable), None) };
+    let Ok(Ok(answer)) = answered else {
+        return (AgentCheckResponse::Unknown(AgentCheckState::Unreachable), None);
+    };
     let (state, release) = answer.split_once('\n').unwrap_or((&answer, ""));
     (state_in(state), release.trim_end().parse().ok())
 }
 
-fn state_in(answer: &str) -> Answer {
+fn state_in(answer: &str) -> AgentCheckResponse {
     let percent =
         answer.strip_prefix("up ").and_then(|it| it.trim_end().strip_suffix('%')?.parse().ok());
     match percent {
-        Some(percent) => Answer::Up(Weight(percent).min(Weight::FULL)),
-        None if answer.starts_with("down") => Answer::Down,
-        None => Answer::Nothing(AgentLink::Works),
+        Some(percent) => AgentCheckResponse::Up(Weight(percent).min(Weight::FULL)),
+        None if answer.starts_with("down") => AgentCheckResponse::Down,
+        None => AgentCheckResponse::Unknown(AgentCheckState::Works),
     }
 }

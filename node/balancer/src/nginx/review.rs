@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use baton_base::collect::CollectTree as _;
-use baton_rollout::agent::listing::List;
-use baton_rollout::agent::remark::{Effect, Remark};
+use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
+use baton_rollout::agent::server_list::ServerList;
 
 use super::blocks::{Block, Pass};
 use super::files::{HEADERS, Places, is_batons};
@@ -26,7 +26,7 @@ pub(super) struct Review<'a> {
     pub(super) config: &'a Directive<'a>,
     pub(super) places: &'a Places,
     pub(super) layout: &'a Layout,
-    pub(super) list: &'a List,
+    pub(super) list: &'a ServerList,
     pub(super) lookup: Lookup<'a>,
     /// File to which nginx logs without any directive.
     pub(super) default_log: &'a str,
@@ -34,8 +34,8 @@ pub(super) struct Review<'a> {
     pub(super) has_cookie: bool,
 }
 
-fn remark(effect: Effect, problem: String, fix: String) -> Remark {
-    Remark { effect, problem, fix }
+fn remark(effect: ConfigImpact, problem: String, fix: String) -> BalancerConfigWarning {
+    BalancerConfigWarning { effect, problem, fix }
 }
 
 fn include(file: &Path) -> String {
@@ -80,7 +80,7 @@ fn is_shared(line: &Directive<'_>, blocks: &[Block<'_>]) -> bool {
 
 impl<'a> Review<'a> {
     /// Returns the remarks, the worst first.
-    pub(super) fn remarks(&self) -> Vec<Remark> {
+    pub(super) fn remarks(&self) -> Vec<BalancerConfigWarning> {
         let Some(upstream) = &self.layout.upstream else { return Vec::new() };
         let (blocks, users) = (Block::all(self.config), layout::users(self.config, upstream));
         let mut all =
@@ -93,7 +93,8 @@ impl<'a> Review<'a> {
         all.extend(blocks.iter().filter_map(|it| self.beside_small_includes(it)));
         let uncounted = users.iter().flat_map(|it| self.uncounted(it));
         all.extend(
-            uncounted.map(|(problem, edit)| remark(Effect::Uncounted, problem, edit.to_string())),
+            uncounted
+                .map(|(problem, edit)| remark(ConfigImpact::Uncounted, problem, edit.to_string())),
         );
         all.extend(users.iter().filter_map(|it| self.without_cookie(it)));
         all.sort_by_key(|it| it.effect);
@@ -127,10 +128,10 @@ impl<'a> Review<'a> {
     }
 
     /// Returns the remark on a configuration that has no line for the group yet.
-    pub(super) fn first_step(&self, upstream: &str) -> Remark {
+    pub(super) fn first_step(&self, upstream: &str) -> BalancerConfigWarning {
         let fix = "write into a location of your site, in place of lines such as try_files, and reload nginx:";
         remark(
-            Effect::Unused,
+            ConfigImpact::Unused,
             format!("no site uses the upstream {upstream}"),
             format!("{fix}  {}", include(&self.places.location)),
         )
@@ -142,7 +143,7 @@ impl<'a> Review<'a> {
         block: &Block<'_>,
         blocks: &[Block<'_>],
         upstream: &str,
-    ) -> Option<Remark> {
+    ) -> Option<BalancerConfigWarning> {
         let Pass { directive, scheme, target, rest } = block.pass()?;
         let mut settings = block.outwards().flat_map(|it| it.all("set"));
         let setting = settings.find(|it| it.word(1) == target);
@@ -197,7 +198,7 @@ impl<'a> Review<'a> {
         } else {
             format!("{}\n    {}", replace(line, &new), add(block.location(), kept.trim_start()))
         };
-        let effect = if self.layout.is_used { Effect::Around } else { Effect::Unused };
+        let effect = if self.layout.is_used { ConfigImpact::Around } else { ConfigImpact::Unused };
         let problem = format!(
             "{directive} goes around the upstream {upstream}, so its requests fail during a restart"
         );
@@ -210,7 +211,7 @@ impl<'a> Review<'a> {
         block: &Block<'_>,
         blocks: &[Block<'_>],
         upstream: &str,
-    ) -> Vec<Remark> {
+    ) -> Vec<BalancerConfigWarning> {
         let Some(line) = block.own.include_of(&self.places.location) else { return Vec::new() };
         let theirs = headers(block);
         // The service keeps what it has got from the include, WebSockets above all.
@@ -248,28 +249,28 @@ impl<'a> Review<'a> {
         let verb = if are_own { "doubles" } else { "cancels" };
         let problem = format!("baton's include {verb} {}", lines.join(", "));
         let mut all =
-            Vec::from_iter((!lines.is_empty()).then(|| remark(Effect::Harm, problem, fix)));
+            Vec::from_iter((!lines.is_empty()).then(|| remark(ConfigImpact::Harm, problem, fix)));
         let ends_with_status =
             |it: &&Directive<'_>| it.words.last().is_some_and(|it| it.starts_with('='));
         all.extend(block.own.all("try_files").filter(ends_with_status).map(|it| {
             let problem = format!(
                 "{it} answers each request that names no file, so the service never gets it"
             );
-            remark(Effect::Harm, problem, format!("remove {it}"))
+            remark(ConfigImpact::Harm, problem, format!("remove {it}"))
         }));
         for name in ["proxy_http_version", "proxy_connect_timeout"] {
             let batons = block.own.all(name).next().map(|it| it.word(1));
             let outer = block.in_force(name, |it| !is_batons(it.file));
             all.extend(outer.iter().filter(|it| Some(it.word(1)) != batons).map(|it| {
                 let fix = format!("if that matters, {own_form}");
-                remark(Effect::Overridden, format!("baton's include cancels {it}"), fix)
+                remark(ConfigImpact::Overridden, format!("baton's include cancels {it}"), fix)
             }));
         }
         all
     }
 
     /// Names a header of a person that does not reach the service through baton's site.
-    fn in_own_site(&self, block: &Block<'_>) -> Option<Remark> {
+    fn in_own_site(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
         block.own.include_of(&self.places.proxy)?;
         let is_usual = |line: &Directive<'_>| {
             HEADERS.iter().any(|own| {
@@ -282,25 +283,25 @@ impl<'a> Review<'a> {
         let directory = self.places.proxy.file_stem().unwrap_or_default().display();
         let fix =
             format!("write that line into /etc/nginx/baton-domain/{directory}/headers.location");
-        Some(remark(Effect::Harm, format!("baton's site cancels {line}"), fix))
+        Some(remark(ConfigImpact::Harm, format!("baton's site cancels {line}"), fix))
     }
 
     /// Names what the includes for the log and the cookie double or cancel.
-    fn beside_small_includes(&self, block: &Block<'_>) -> Option<Remark> {
+    fn beside_small_includes(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
         if let Some(second) = layout::second_cookie(block.own, self.places) {
             let problem =
                 format!("baton's cookie for canaries would double {second}, so no site gets it");
-            return Some(remark(Effect::NoCookie, problem, format!("remove {second}")));
+            return Some(remark(ConfigImpact::NoCookie, problem, format!("remove {second}")));
         }
         let line = block.own.include_of(&self.places.count)?;
         if self.layout.logging.in_locations.is_some() && self.places.leads_from(block.own) {
             let problem = format!("{line} doubles the log in baton's other include");
-            return Some(remark(Effect::Overridden, problem, format!("remove {line}")));
+            return Some(remark(ConfigImpact::Overridden, problem, format!("remove {line}")));
         }
         let is_alone = block.own.all("access_log").all(|it| is_batons(it.file));
         let cancelled = *site_logs::of_person(block)?.first().filter(|_| is_alone)?;
         Some(remark(
-            Effect::Harm,
+            ConfigImpact::Harm,
             format!("{line} cancels {cancelled}"),
             add(line, &cancelled.text()),
         ))
@@ -367,7 +368,7 @@ impl<'a> Review<'a> {
     }
 
     /// Names a block that sends users to the group, and gives them no cookie for canaries.
-    fn without_cookie(&self, block: &Block<'_>) -> Option<Remark> {
+    fn without_cookie(&self, block: &Block<'_>) -> Option<BalancerConfigWarning> {
         let has_cookie =
             |it: &Directive<'_>| self.places.leads_from(it) || it.includes(&self.places.cookie);
         let could_have =
@@ -375,6 +376,10 @@ impl<'a> Review<'a> {
         let line =
             block.pass().filter(|_| could_have && !block.outwards().any(has_cookie))?.directive;
         let problem = format!("during a canary, the users of {line} see both versions");
-        Some(remark(Effect::NoCookie, problem, add(block.site(), &include(&self.places.cookie))))
+        Some(remark(
+            ConfigImpact::NoCookie,
+            problem,
+            add(block.site(), &include(&self.places.cookie)),
+        ))
     }
 }

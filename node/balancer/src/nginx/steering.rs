@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_rollout::agent::balancer::BalancerStatus;
-use baton_rollout::agent::listing::List;
+use baton_rollout::agent::server_list::ServerList;
 use futures::future::join_all;
 
 use super::group::{EmptyList, Group};
@@ -212,7 +212,7 @@ impl Balancer for Steering {
     }
 
     /// The next look writes the list. A new server gets users only after a check, so the change cannot harm the others.
-    async fn relist(backend: &mut Relisting<'_>, next: &List) -> Result<(), String> {
+    async fn relist(backend: &mut Relisting<'_>, next: &ServerList) -> Result<(), String> {
         backend.mandate.list.clone_from(next);
         backend.store()
     }

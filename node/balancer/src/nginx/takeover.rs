@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use baton_rollout::agent::listing::List;
+use baton_rollout::agent::server_list::ServerList;
 use baton_rollout::slot::ServerName;
 
 use super::files::Shares;
@@ -44,21 +44,22 @@ pub(super) fn parts(address: &str) -> Option<(&str, u16)> {
 }
 
 /// Returns the server of the list at an address.
-pub(super) fn node_at(address: &str, list: &List, lookup: Lookup<'_>) -> Option<ServerName> {
+pub(super) fn node_at(address: &str, list: &ServerList, lookup: Lookup<'_>) -> Option<ServerName> {
     let (host, port) = parts(address)?;
     list.iter().find_map(|(name, entry)| {
-        let slot = entry.ports.balanced().find(|slot| entry.ports.of(*slot) == Some(port))?;
+        let slot =
+            entry.ports.balanced_slots().find(|slot| entry.ports.for_slot(*slot) == Some(port))?;
         let of_node = lookup(entry.host.trim_matches(['[', ']']));
         let is_it = host.eq_ignore_ascii_case(name.as_str())
             || lookup(host).iter().any(|it| of_node.contains(it));
-        is_it.then(|| slot.of(name))
+        is_it.then(|| slot.with_name(name))
     })
 }
 
 /// Returns the lines of an upstream that lead to servers of the list.
 pub(super) fn members<'a>(
     upstream: &'a Directive<'a>,
-    list: &List,
+    list: &ServerList,
     lookup: Lookup<'_>,
 ) -> Vec<Member<'a>> {
     let member =

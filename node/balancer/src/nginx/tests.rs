@@ -4,11 +4,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use baton_base::id::NodeId;
-use baton_rollout::agent::listing::{Entry, List};
-use baton_rollout::agent::remark::Remark;
-use baton_rollout::agent::requests::{Details, RequestCount};
-use baton_rollout::fleet::canary::Weight;
-use baton_rollout::fleet::group::Ports;
+use baton_rollout::agent::config_warning::BalancerConfigWarning;
+use baton_rollout::agent::request_counts::{Details, RequestCount};
+use baton_rollout::agent::server_list::{ServerList, ServerListEntry};
+use baton_rollout::cluster::canary::Weight;
+use baton_rollout::cluster::group::Ports;
 use proptest::prelude::*;
 
 use super::files::{Files, Places, Servers, servers_in};
@@ -45,10 +45,14 @@ fn layout(site: &str) -> Layout {
 }
 
 /// Returns web1 and web2, at 10.0.0.1:8000 and 10.0.0.2:8000.
-fn list() -> List {
+fn list() -> ServerList {
     let ports = Ports { service: Some(8000), ..Ports::default() };
-    let entry =
-        |it| Entry { node: NodeId([it; 32]), host: format!("10.0.0.{it}"), ip: None, ports };
+    let entry = |it| ServerListEntry {
+        node: NodeId([it; 32]),
+        host: format!("10.0.0.{it}"),
+        ip: None,
+        ports,
+    };
     [1, 2].map(|it| (format!("web{it}").parse().unwrap(), entry(it))).into()
 }
 
@@ -115,7 +119,7 @@ fn remarks(site: &str) -> Vec<String> {
         default_log: "/l/default",
         has_cookie: false,
     };
-    let words = |it: Remark| {
+    let words = |it: BalancerConfigWarning| {
         format!("{:?}: {}", it.effect, it.fix).replace(" (/etc/nginx/sites/shop:2)", "")
     };
     review.remarks().into_iter().map(words).collect()

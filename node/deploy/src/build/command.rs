@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use baton_base::path::SafePath;
-use baton_spec::runtime::Tool;
+use baton_spec::runtime::RuntimeTool;
 
 use super::runtime;
 use super::unit::{self, Job};
@@ -68,7 +68,7 @@ pub(super) struct Shell<'a> {
     pub(super) directory: &'a Path,
     pub(super) user: String,
     pub(super) runtimes: Option<runtime::Wrapper>,
-    tools: &'a BTreeMap<Tool, String>,
+    tools: &'a BTreeMap<RuntimeTool, String>,
 }
 
 impl<'a> Shell<'a> {
@@ -77,7 +77,7 @@ impl<'a> Shell<'a> {
         caller: &'a Caller,
         job: &'a Job<'a>,
         directory: &'a Path,
-        tools: &'a BTreeMap<Tool, String>,
+        tools: &'a BTreeMap<RuntimeTool, String>,
     ) -> Result<Self, Failed> {
         let runtimes = runtime::wrapper(caller, tools, directory, &job.values()?).await?;
         let user = user::of_builds(job.group.as_str());

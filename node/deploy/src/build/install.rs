@@ -6,7 +6,7 @@ use std::path::Path;
 
 use baton_base::collect::CollectTree as _;
 use baton_spec::runtime::DIRECTORY;
-use baton_spec::service::Install;
+use baton_spec::service::InstallStep;
 
 use super::clean_home::CleanHome;
 use super::command::{Shell, Step};
@@ -31,7 +31,7 @@ const OF_SYSTEM: [&str; 6] = [
 /// Puts the runtimes, the dependencies and the compilers' caches among the sources, if the build has any. `variables` changes with their values.
 pub(super) async fn provide(
     shell: &Shell<'_>,
-    install: Option<&Install>,
+    install: Option<&InstallStep>,
     command: &[String],
     variables: &str,
 ) -> Result<(Option<Loan>, CompilerCaches), Failed> {
@@ -81,7 +81,7 @@ fn failed(error: io::Error) -> Failed {
 async fn ensure(
     shell: &Shell<'_>,
     kept: &Installed,
-    install: Option<&Install>,
+    install: Option<&InstallStep>,
     variables: &str,
 ) -> Result<String, Failed> {
     let Shell { caller, job, .. } = shell;
@@ -131,7 +131,7 @@ async fn ensure(
 }
 
 /// Returns the paths of `install_from` that the project has, with the links on their way, and the targets of these within it.
-fn inputs(checkout: &Path, install: &Install) -> Result<Vec<String>, Failed> {
+fn inputs(checkout: &Path, install: &InstallStep) -> Result<Vec<String>, Failed> {
     let all = Vec::from_iter(install.from.iter().map(|it| it.as_str().to_owned()));
     let top = checkout.canonicalize().map_err(Failed::error)?;
     let target = |it: &String| {
@@ -175,7 +175,7 @@ mod tests {
                 .success()
         );
         let from = ["way/a", "lock", "out/passwd", "absent"].map(|it| it.parse().unwrap()).into();
-        let found = inputs(project.path(), &Install { command: Vec::new(), from }).unwrap();
+        let found = inputs(project.path(), &InstallStep { command: Vec::new(), from }).unwrap();
         assert_eq!(found, ["lock", "out", "real/a", "real/b", "way"]);
     }
 }

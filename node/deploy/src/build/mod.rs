@@ -36,16 +36,16 @@ use std::time::Instant;
 
 use baton_base::id::{ChunkHash, GroupName, ServiceName, Version};
 use baton_mesh::trust::credential::{Credential, Permission, Signer};
-use baton_release::build::{BuildRecord, Choice, EarlierBuild, Wish};
+use baton_release::build::{BuildDecision, BuildRecord, BuildRequest, EarlierBuild};
 use baton_release::trust::release;
 use baton_spec::runtime::DIRECTORY as RUNTIME;
-use baton_spec::service::{BuildSpec, Recipe, ServiceFile};
+use baton_spec::service::{BuildRecipe, BuildSpec, ServiceFile};
 
 use baton_api::caller::Caller;
 use baton_api::exit::{Exit, Failed};
 use baton_host::keys::{NOT_A_PUBLISHER, signer_here};
 use baton_host::versions;
-use baton_rollout::fleet::ownership;
+use baton_rollout::cluster::ownership;
 use baton_source::definition::{definition_of, files_of};
 use baton_source::{Source, Temporary};
 use command::{Shell, Step};
@@ -145,17 +145,17 @@ pub async fn run(
     let files = caller.step("reading the sources", || sources::hash(&source.path))?;
     let builds = caller.client.builds(&group).await?;
     let sources = files.with(&text);
-    let wish = Wish { service, version, origin: source.origin.as_ref(), sources, is_clean };
+    let wish = BuildRequest { service, version, origin: source.origin.as_ref(), sources, is_clean };
     let version = match wish.choose(&builds.releases) {
-        Choice::Reuse(earlier) => return reuse(caller, earlier).await,
-        Choice::First => {
+        BuildDecision::Reuse(earlier) => return reuse(caller, earlier).await,
+        BuildDecision::Build => {
             let taken = builds.releases.iter().map(|release| release.version.clone());
             let version =
                 version.cloned().map_or_else(|| versions::reserve(&caller.data_dir, taken), Ok);
             version
                 .map_err(|error| Failed::error(format!("{}: {error}", caller.data_dir.display())))?
         }
-        Choice::Again(version, earlier) => {
+        BuildDecision::Rebuild(version, earlier) => {
             caller.tell(|| {
                 let reason = match is_clean {
                     true => format!("release {service} {} exists", earlier.version),
@@ -165,7 +165,7 @@ pub async fn run(
             });
             version
         }
-        Choice::Taken(earlier) => {
+        BuildDecision::VersionTaken(earlier) => {
             return Err(Failed::refused(format!(
                 "{}; choose another --version",
                 difference(earlier)
@@ -208,7 +208,7 @@ pub(crate) async fn earlier_build(
     Wanted { group, service, version, .. }: Wanted<'_>,
 ) -> Option<EarlierBuild> {
     let (text, file) = definition_of(source).ok()?;
-    let wish = Wish {
+    let wish = BuildRequest {
         service: service.or(file.service.as_ref())?,
         version: version.or(source.version.as_ref()),
         origin: source.origin.as_ref(),
@@ -216,14 +216,14 @@ pub(crate) async fn earlier_build(
         is_clean: false,
     };
     match wish.choose(&caller.client.builds(&group).await.ok()?.releases) {
-        Choice::Reuse(earlier) => Some(earlier.clone()),
-        Choice::First | Choice::Again(..) | Choice::Taken(_) => None,
+        BuildDecision::Reuse(earlier) => Some(earlier.clone()),
+        BuildDecision::Build | BuildDecision::Rebuild(..) | BuildDecision::VersionTaken(_) => None,
     }
 }
 
 /// Warns of the recipe for uv that `baton new` of 0.5.0 has proposed.
-fn warn_of_export(caller: &Caller, recipe: &Recipe) {
-    let Recipe::Command { command, install, .. } = recipe else { return };
+fn warn_of_export(caller: &Caller, recipe: &BuildRecipe) {
+    let BuildRecipe::Command { command, install, .. } = recipe else { return };
     let commands = install.iter().map(|install| &install.command).chain([command]);
     if commands
         .map(|words| words.join(" "))
@@ -248,16 +248,16 @@ fn check_key(
     caller: &Caller,
     key: Option<&Credential>,
     (group, service): (&GroupName, &ServiceName),
-    recipe: &Recipe,
+    recipe: &BuildRecipe,
 ) -> Result<(), Failed> {
     let Some(key) = key else { return publisher_here(caller).map(drop) };
     release::check(key, service)
         .map_err(|error| Failed::refused(baton_api::with_todays_names(error)))?;
     match recipe {
-        Recipe::Image(_) if !key.manages_builders() => {
+        BuildRecipe::Image(_) if !key.manages_builders() => {
             ownership::check_permission(key, Permission::Dockerfile, group).map_err(Failed::refused)
         }
-        Recipe::Image(_) | Recipe::Command { .. } => Ok(()),
+        BuildRecipe::Image(_) | BuildRecipe::Command { .. } => Ok(()),
     }
 }
 
@@ -319,7 +319,7 @@ async fn make(
     };
     let (begun, mut loan, mut caches, mut inspection) = (Instant::now(), None, None, None);
     let built = match &build.recipe {
-        Recipe::Command { command, install, .. } => {
+        BuildRecipe::Command { command, install, .. } => {
             caller.tell(|| format!("building {service} in {}", directory.display()));
             let steps = async {
                 let shell = Shell::new(caller, &job, &directory, tools).await?;
@@ -335,7 +335,7 @@ async fn make(
             };
             steps.await.map(|it| (None, it))
         }
-        Recipe::Image(recipe) => {
+        BuildRecipe::Image(recipe) => {
             installed::directory_of(group)
                 .and_then(|kept| compiler_caches::discard(&kept))
                 .map_err(Failed::error)?;
@@ -411,7 +411,7 @@ fn difference(
 async fn with_withheld(
     caller: &Caller,
     group: &GroupName,
-    recipe: &Recipe,
+    recipe: &BuildRecipe,
     mut failed: Failed,
 ) -> Failed {
     let is_named = |name: &str| {
@@ -422,8 +422,8 @@ async fn with_withheld(
         variables.into_iter().filter(|it| !it.build).map(|it| it.name).find(|it| is_named(it))
     {
         let place = match recipe {
-            Recipe::Command { .. } => "build.command",
-            Recipe::Image(_) => "the Dockerfile",
+            BuildRecipe::Command { .. } => "build.command",
+            BuildRecipe::Image(_) => "the Dockerfile",
         };
         failed.message += &format!(
             "\nBuilds do not get the variable {name}. Give it a dummy value in {place}, or the real one: baton env set {name} -g {group} --build"

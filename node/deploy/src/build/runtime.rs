@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use baton_spec::runtime::{self, Tool};
+use baton_spec::runtime::{self, RuntimeTool};
 use reqwest::redirect::Policy;
 
 use baton_api::caller::Caller;
@@ -52,21 +52,23 @@ enum Origin {
     Npm(&'static str),
 }
 
-fn origin(tool: Tool, version: &str) -> Origin {
+fn origin(tool: RuntimeTool, version: &str) -> Origin {
     match tool {
-        Tool::Pnpm => Origin::Npm("pnpm"),
-        Tool::Yarn if matches!(version.split('.').next(), Some("" | "1")) => Origin::Npm("yarn"),
-        Tool::Yarn => Origin::Npm("@yarnpkg/cli-dist"),
-        Tool::Node => Origin::Conda("nodejs"),
-        Tool::Python => Origin::Conda("python"),
-        Tool::Uv => Origin::Conda("uv"),
-        Tool::Poetry => Origin::Conda("poetry"),
-        Tool::Ruby => Origin::Conda("ruby"),
-        Tool::Java => Origin::Conda("openjdk"),
-        Tool::Maven => Origin::Conda("maven"),
-        Tool::Gradle => Origin::Conda("gradle"),
+        RuntimeTool::Pnpm => Origin::Npm("pnpm"),
+        RuntimeTool::Yarn if matches!(version.split('.').next(), Some("" | "1")) => {
+            Origin::Npm("yarn")
+        }
+        RuntimeTool::Yarn => Origin::Npm("@yarnpkg/cli-dist"),
+        RuntimeTool::Node => Origin::Conda("nodejs"),
+        RuntimeTool::Python => Origin::Conda("python"),
+        RuntimeTool::Uv => Origin::Conda("uv"),
+        RuntimeTool::Poetry => Origin::Conda("poetry"),
+        RuntimeTool::Ruby => Origin::Conda("ruby"),
+        RuntimeTool::Java => Origin::Conda("openjdk"),
+        RuntimeTool::Maven => Origin::Conda("maven"),
+        RuntimeTool::Gradle => Origin::Conda("gradle"),
         // The package `go` would bring a compiler for C.
-        Tool::Go => Origin::Conda("go-nocgo"),
+        RuntimeTool::Go => Origin::Conda("go-nocgo"),
     }
 }
 
@@ -90,7 +92,7 @@ impl Wrapper {
 /// Returns the script for a build that has `tools`, and sees its files at `directory`.
 pub(super) async fn wrapper(
     caller: &Caller,
-    tools: &BTreeMap<Tool, String>,
+    tools: &BTreeMap<RuntimeTool, String>,
     directory: &Path,
     variables: &BTreeMap<String, String>,
 ) -> Result<Option<Wrapper>, Failed> {
@@ -124,12 +126,12 @@ pub(super) async fn wrapper(
 /// Takes the exact version from a line of the script. It prints these before the command can print anything.
 pub(super) fn note(
     line: &str,
-    tools: &BTreeMap<Tool, String>,
+    tools: &BTreeMap<RuntimeTool, String>,
     versions: &mut BTreeMap<String, String>,
 ) {
     if let Some((name, version)) = line.strip_prefix("runtime: ").and_then(|it| it.split_once(' '))
         && tools.keys().any(|it| it.name() == name)
-        && runtime::is_package(version)
+        && runtime::is_package_name(version)
     {
         versions.entry(name.to_owned()).or_insert_with(|| version.to_owned());
     }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use baton_base::id::{GroupName, Sequence};
-use baton_rollout::fleet::command::Direction;
+use baton_rollout::cluster::command::RolloutDirection;
 use baton_rollout::follow::{
-    self, Attempt, Facts, KnownRelease, Outcome, PAUSE, PastRollout, Phase, Step, Supply, Target,
-    Verdict,
+    self, Attempt, AttemptOutcome, CHECK_INTERVAL_MIN, DeploymentStatus, FollowFacts, FollowStep,
+    FollowTarget, KnownRelease, PastPhase, ReleaseChoice, RolloutSummary,
 };
 use tokio::sync::Notify;
 
@@ -143,7 +143,7 @@ impl<'a> Follower<'a> {
                 }
             };
             if waits {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(CHECK_INTERVAL_MIN).await;
                 continue;
             }
             let pause = self.source.pause();
@@ -161,7 +161,7 @@ impl<'a> Follower<'a> {
             Some(Failed { message, exit: Exit::Frozen }) => (Some(message), None),
             other => (None, other.map(|failed| failed.message.clone())),
         };
-        let refusal = self.decisions.refusal();
+        let refusal = self.decisions.rejection_reason();
         let state = FollowerState {
             group: self.group.clone(),
             source: self.source.to_string(),
@@ -176,34 +176,36 @@ impl<'a> Follower<'a> {
     /// Reports the result of the last deployment, and begins the next one. Returns whether a rollout is under way: then only the mesh
     /// has news.
     async fn check(&mut self) -> Result<bool, Failed> {
-        let mut facts = Facts::new(self.past().await?);
+        let mut facts = FollowFacts::new(self.past().await?);
         let waits_since = self.waits_since.take();
         loop {
             match self.decisions.next(clock::now(), &facts) {
-                Step::AwaitRollout { reason } => {
+                FollowStep::AwaitRollout { reason } => {
                     self.waits_for = reason;
                     return Ok(true);
                 }
-                Step::Conclude(result) => {
+                FollowStep::Conclude(result) => {
                     self.record(None); // the next steps can take minutes, and the old reason to wait is gone
                     if let Some(result) = result {
                         self.tell(&result);
                     }
                 }
-                Step::ReadSource => match self.latest().await? {
+                FollowStep::ReadSource => match self.latest().await? {
                     Latest::Ready(target) => facts.latest = Some(target),
                     Latest::Incomplete(why) => return Err(Failed::error(why)),
                 },
-                Step::ReadFirst(first) => facts.past_of_first = Some(self.past_of(&first).await?),
-                Step::Report(result) => self.tell(&result),
-                Step::Wait { reason } => {
+                FollowStep::ReadPredecessor(first) => {
+                    facts.past_of_predecessor = Some(self.past_of(&first).await?)
+                }
+                FollowStep::Report(result) => self.tell(&result),
+                FollowStep::Wait { reason } => {
                     self.waits_since =
                         reason.as_ref().map(|_| waits_since.unwrap_or_else(Instant::now));
-                    let withheld = || facts.latest.as_ref()?.withheld(self.group, &facts.past);
+                    let withheld = || facts.latest.as_ref()?.skip_reason(self.group, &facts.past);
                     self.waits_for = reason.or_else(withheld);
                     return Ok(false);
                 }
-                Step::Deploy(target) => return self.deploy(&target, &facts).await,
+                FollowStep::Deploy(target) => return self.deploy(&target, &facts).await,
             }
         }
     }
@@ -214,7 +216,7 @@ impl<'a> Follower<'a> {
         let past = self.past().await?;
         self.past_of(self.after.unwrap_or(self.group)).await?;
         Ok(match latest {
-            Latest::Ready(target) => target.withheld(self.group, &past),
+            Latest::Ready(target) => target.skip_reason(self.group, &past),
             Latest::Incomplete(why) => Some(why),
         })
     }
@@ -225,24 +227,24 @@ impl<'a> Follower<'a> {
         tokio::task::spawn_blocking(move || source.latest(last)).await.map_err(Failed::error)?
     }
 
-    async fn past(&self) -> Result<Vec<PastRollout>, Failed> {
+    async fn past(&self) -> Result<Vec<RolloutSummary>, Failed> {
         self.past_of(self.group).await
     }
 
-    async fn past_of(&self, group: &GroupName) -> Result<Vec<PastRollout>, Failed> {
+    async fn past_of(&self, group: &GroupName) -> Result<Vec<RolloutSummary>, Failed> {
         self.caller.client.past_rollouts(group).await?.into_iter().map(fact_of).collect()
     }
 
     /// Starts the rollout of a target. Returns whether it is under way.
-    async fn deploy(&mut self, target: &Target, facts: &Facts) -> Result<bool, Failed> {
+    async fn deploy(&mut self, target: &FollowTarget, facts: &FollowFacts) -> Result<bool, Failed> {
         // The first check after a freeze window deploys whatever is the latest by then.
         plan::check_freeze(&plan::planned(&self.caller.client, self.group, None).await?)?;
         // A build that has failed stays a problem while it is tried again.
-        let refusal = self.decisions.refusal().map(Failed::refused);
+        let refusal = self.decisions.rejection_reason().map(Failed::refused);
         let attempt = self.decisions.begin_attempt(target.clone(), facts);
         self.caller.console.print(&format!("new {target}"));
-        let supply = attempt.supply(&self.releases().await?);
-        if let Supply::New(_) = supply {
+        let supply = attempt.choose_release(&self.releases().await?);
+        if let ReleaseChoice::New(_) = supply {
             self.waits_for = Some(format!("{target} is being fetched and built"));
         }
         self.record(refusal.as_ref());
@@ -254,34 +256,38 @@ impl<'a> Follower<'a> {
                 if let Some(reporter) = &self.reporter {
                     reporter.report(target.commit(), State::Pending, "the rollout is under way");
                 }
-                Outcome::UnderWay
+                AttemptOutcome::UnderWay
             }
-            Err(_) if self.is_overtaken(&attempt, &supply).await? => Outcome::UnderWay,
+            Err(_) if self.is_overtaken(&attempt, &supply).await? => AttemptOutcome::UnderWay,
             Err(Failed { message, exit: Exit::Refused }) => {
-                Outcome::Refused { reason: message, took: started.elapsed() }
+                AttemptOutcome::Refused { reason: message, took: started.elapsed() }
             }
             Err(failed) => return Err(failed),
         };
-        let is_under_way = outcome == Outcome::UnderWay;
+        let is_under_way = outcome == AttemptOutcome::UnderWay;
         if let Some(result) = self.decisions.end_attempt(clock::now(), attempt, outcome) {
             self.tell(&result);
         }
         Ok(is_under_way)
     }
 
-    async fn is_overtaken(&self, attempt: &Attempt, supply: &Supply) -> Result<bool, Failed> {
-        let last_rollout = Facts::new(self.past().await?).last_rollout();
+    async fn is_overtaken(
+        &self,
+        attempt: &Attempt,
+        supply: &ReleaseChoice,
+    ) -> Result<bool, Failed> {
+        let last_rollout = FollowFacts::new(self.past().await?).last_rollout();
         Ok(attempt.is_overtaken(supply, last_rollout, &self.releases().await?))
     }
 
     /// Makes the release if necessary, and starts its rollout.
-    async fn begin(&self, attempt: &Attempt, supply: Supply) -> Result<Accepted, Failed> {
+    async fn begin(&self, attempt: &Attempt, supply: ReleaseChoice) -> Result<Accepted, Failed> {
         let after = Some(attempt.after());
         let (what, input, version, direction) = match supply {
-            Supply::Known(id, direction) => {
+            ReleaseChoice::Known(id, direction) => {
                 (id.to_string(), Input::Release(id.to_string()), None, direction)
             }
-            Supply::New(version) => {
+            ReleaseChoice::New(version) => {
                 let repository = self.source.repository().at(attempt.target().reference());
                 let (what, place) = (repository.to_string(), Place::Repository(repository));
                 let files = Files {
@@ -290,7 +296,7 @@ impl<'a> Follower<'a> {
                     image: Default::default(),
                     builds: false,
                 };
-                (what, Input::Files(files), version, Direction::Once)
+                (what, Input::Files(files), version, RolloutDirection::Once)
             }
         };
         let request =
@@ -315,7 +321,7 @@ impl<'a> Follower<'a> {
         );
         let known = |it: ReleaseView| {
             Ok(KnownRelease {
-                has_other_values: other.contains(&it.id),
+                has_different_variables: other.contains(&it.id),
                 id: it.id.parse().map_err(Failed::error)?,
                 version: it.version,
                 commit: it.origin.filter(|origin| !origin.is_modified).map(|origin| origin.commit),
@@ -327,11 +333,14 @@ impl<'a> Follower<'a> {
     }
 
     /// Reports the result of a target here and on GitHub. The next deployment does not wait for GitHub.
-    fn tell(&self, follow::Report { target, verdict, why }: &follow::Report) {
+    fn tell(
+        &self,
+        follow::TargetReport { target, verdict, description: why }: &follow::TargetReport,
+    ) {
         let state = match verdict {
-            Verdict::Success => State::Success,
-            Verdict::Failure => State::Failure,
-            Verdict::Error => State::Error,
+            DeploymentStatus::Success => State::Success,
+            DeploymentStatus::Failure => State::Failure,
+            DeploymentStatus::Error => State::Error,
         };
         self.caller.console.print(&format!("{target}: {state}: {why}"));
         if let Some(reporter) = &self.reporter {
@@ -340,15 +349,21 @@ impl<'a> Follower<'a> {
     }
 }
 
-fn fact_of(view: view::PastRollout) -> Result<PastRollout, Failed> {
+fn fact_of(view: view::PastRollout) -> Result<RolloutSummary, Failed> {
     let phase = match (view.over, view.phase) {
-        _ if view.awaits_correction => Phase::Failed,
-        (false, Some(RolloutState::Paused)) => Phase::Paused { back: view.back },
-        (false, _) => Phase::UnderWay,
-        (true, Some(RolloutState::Done)) => Phase::Done,
-        (true, Some(RolloutState::RolledBack)) => Phase::RolledBack,
-        (true, _) => Phase::Aborted,
+        _ if view.awaits_correction => PastPhase::Failed,
+        (false, Some(RolloutState::Paused)) => PastPhase::Paused { back: view.back },
+        (false, _) => PastPhase::UnderWay,
+        (true, Some(RolloutState::Done)) => PastPhase::Done,
+        (true, Some(RolloutState::RolledBack)) => PastPhase::RolledBack,
+        (true, _) => PastPhase::Aborted,
     };
     let id = view.id.parse().map_err(Failed::error)?;
-    Ok(PastRollout { id, version: view.version, commit: view.commit, phase, reason: view.reason })
+    Ok(RolloutSummary {
+        id,
+        version: view.version,
+        commit: view.commit,
+        phase,
+        reason: view.reason,
+    })
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use baton_rollout::follow::{PAUSE, Target};
+use baton_rollout::follow::{CHECK_INTERVAL_MIN, FollowTarget};
 
 use baton_api::exit::Failed;
 use baton_source::asset::AssetChoice;
@@ -33,7 +33,7 @@ pub enum Source {
 /// Latest state of a source.
 pub enum Latest {
     /// Push or release that can be deployed.
-    Ready(Target),
+    Ready(FollowTarget),
     /// Release without its asset, in words: workflows publish a release first, and upload the asset afterwards.
     Incomplete(String),
 }
@@ -54,7 +54,7 @@ impl Source {
     pub fn pause(&self) -> Duration {
         match self {
             Self::Releases { github, .. } if !github.has_token() => ANONYMOUS_PAUSE,
-            Self::Releases { .. } | Self::Branch(_) => PAUSE,
+            Self::Releases { .. } | Self::Branch(_) => CHECK_INTERVAL_MIN,
         }
     }
 
@@ -74,10 +74,10 @@ impl Source {
     }
 
     /// Asks for the latest push or release. `last` is the previous answer: GitHub is not asked again for the commit of the same release.
-    pub fn latest(&self, last: Option<Target>) -> Result<Latest, Failed> {
+    pub fn latest(&self, last: Option<FollowTarget>) -> Result<Latest, Failed> {
         let (github, asset) = match self {
             Self::Branch(repository) => {
-                return Ok(Latest::Ready(Target::Push { commit: repository.head()? }));
+                return Ok(Latest::Ready(FollowTarget::Push { commit: repository.head()? }));
             }
             Self::Releases { github, asset, .. } => (github, asset),
         };
@@ -88,13 +88,13 @@ impl Source {
             return Ok(Latest::Incomplete(format!("{}. baton waits for it", missing.message)));
         }
         let tag = release.tag;
-        let is_same = |it: &Target| matches!(it, Target::Release { tag: last, .. } if *last == tag);
+        let is_same = |it: &FollowTarget| matches!(it, FollowTarget::Release { tag: last, .. } if *last == tag);
         if let Some(last) = last.filter(is_same) {
             return Ok(Latest::Ready(last));
         }
         let origin = github.commit_of(&tag, self.repository().address())?;
         let version = version_of(Some(&tag), &origin)?;
-        Ok(Latest::Ready(Target::Release { tag, version, commit: origin.commit }))
+        Ok(Latest::Ready(FollowTarget::Release { tag, version, commit: origin.commit }))
     }
 }
 

@@ -16,9 +16,9 @@ use baton_host::clock;
 use baton_mesh::chunk::ChunkRef;
 use baton_mesh::signed_header::SignedHeader;
 use baton_mesh::trust::credential::Signer;
-use baton_release::build::number_of;
+use baton_release::build::build_number;
 use baton_release::header::ReadHeader as _;
-use baton_rollout::fleet::build_call::BuildCall;
+use baton_rollout::cluster::build_request::SignedBuildRequest;
 use baton_source::Source;
 use baton_source::definition::spec_of;
 use baton_source::upload::Upload;
@@ -89,7 +89,7 @@ struct Link<'a> {
 impl Link<'_> {
     async fn call<T: DeserializeOwned>(&self, step: &Step) -> Result<T, Failed> {
         let (group, begun) = (&self.request.group, Instant::now());
-        let call = BuildCall::sign(
+        let call = SignedBuildRequest::sign(
             self.signer,
             clock::wall(),
             self.builder.id,
@@ -180,10 +180,11 @@ impl Link<'_> {
         version: Option<&Version>,
     ) -> Result<SignedHeader, Failed> {
         let header = unsigned.header().map_err(Failed::error)?;
-        let is_wanted = version
-            .is_none_or(|version| number_of(header.version.as_str(), version.as_str()).is_some())
-            && self.request.service.as_ref().is_none_or(|service| *service == header.service)
-            && header.build.is_none_or(|build| build.group == self.request.group);
+        let is_wanted =
+            version.is_none_or(|version| {
+                build_number(header.version.as_str(), version.as_str()).is_some()
+            }) && self.request.service.as_ref().is_none_or(|service| *service == header.service)
+                && header.build.is_none_or(|build| build.group == self.request.group);
         let other = || {
             Failed::error("the server asks for a signature of another release; nothing was signed")
         };

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
-use baton_rollout::fleet::settings::definition::{Layout, LocalDefinition};
+use baton_rollout::cluster::settings::definition::{LocalDefinition, ServiceLayout};
 
 use super::group::{GroupConfig, GroupSettings};
 use super::{ConfigError, Source, unit};
@@ -146,7 +146,7 @@ pub fn directory_of(data_dir: &Path, group: &GroupName) -> PathBuf {
 
 impl GroupSettings {
     /// Takes from a layout what the table leaves open, and notes what it overrides.
-    fn fill_in(&mut self, layout: &Layout) {
+    fn fill_in(&mut self, layout: &ServiceLayout) {
         if let Some(port) = layout.port.map(|it| it.to_string())
             && *self.vars.entry("port".to_owned()).or_insert_with(|| port.clone()) != port
         {
@@ -201,11 +201,11 @@ mod tests {
                 .map(|it| it.1.to_owned())
         };
         let load = || Config::load(Some(&path), |_| None, flag).unwrap();
-        let layout = Layout {
+        let layout = ServiceLayout {
             port: Some(8000),
             second_port: Some(8001),
             persist: ["uploads".to_owned()].into(),
-            ..Layout::default()
+            ..ServiceLayout::default()
         };
         let definitions = [("web".parse().unwrap(), LocalDefinition { layout, is_named })].into();
         load().sources.store(definitions, dir.path()).unwrap();

@@ -124,7 +124,7 @@ impl GroupConfig {
             (_, Some(SecondSlot { ports: [_, port], .. }), Some((template, _))) => {
                 format!("{template}@{port}.service")
             }
-            (_, Some(_), None) => format!("{}.service", slot.of(&self.unit.stem())),
+            (_, Some(_), None) => format!("{}.service", slot.with_name(&self.unit.stem())),
         };
         self.unit.named(&name)
     }

@@ -131,7 +131,8 @@ impl NotificationSettings {
             ([], true, false) => Channel::Command(command),
             _ => return Err("a destination has one of webhook, slack, teams, email and command"),
         };
-        let notable = || EventKind::ALL.into_iter().filter(|kind| kind.is_notable()).collect_set();
+        let notable =
+            || EventKind::ALL.into_iter().filter(|kind| kind.notifies_by_default()).collect_set();
         let events = events.map_or_else(notable, |kinds| kinds.into_iter().flatten().collect_set());
         Ok(NotificationConfig { channel, events })
     }
@@ -140,7 +141,7 @@ impl NotificationSettings {
 /// Parses the name of a kind of events, `trouble`, or `all`.
 pub(super) fn kinds(text: &str) -> Result<Vec<EventKind>, String> {
     let is_meant = |kind: &EventKind| {
-        text == "all" || (text == "trouble" && kind.is_trouble()) || kind.to_string() == text
+        text == "all" || (text == "trouble" && kind.needs_attention()) || kind.to_string() == text
     };
     let kinds: Vec<_> = EventKind::ALL.into_iter().filter(is_meant).collect();
     if !kinds.is_empty() {

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use baton_base::id::GroupName;
-use baton_rollout::fleet::document::site::SiteSettings;
+use baton_rollout::cluster::document::site::SiteSettings;
 
 use crate::line_files::{domain_directory, text_at};
 use crate::site::{self, Site};
@@ -92,7 +92,7 @@ impl Hop {
 
     /// Returns the places of a server that `serves` a group of this `kind`, or `balances` it.
     pub fn all(
-        kind: Option<baton_rollout::fleet::settings::definition::GroupKind>,
+        kind: Option<baton_rollout::cluster::settings::definition::GroupKind>,
         (has_domains, is_behind): (bool, bool),
         (serves, balances): (bool, bool),
     ) -> Vec<Self> {

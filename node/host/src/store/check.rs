@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use baton_base::id::ReleaseId;
-use baton_release::manifest::{EntryKind, Manifest, ManifestEntry, is_joined_from};
+use baton_release::manifest::{EntryKind, Manifest, ManifestEntry, matches_pieces};
 use baton_rollout::agent::releases::CheckScope;
 
 use super::layout::{DAMAGED, HEADER, MANIFEST, TREE};
@@ -49,7 +49,7 @@ impl Store {
         let Some(tree) = tree.filter(|_| has_manifest(&dir, release)) else {
             return self.check(release);
         };
-        let damaged = self.damaged(&tree.dir, &tree.manifest, CheckScope::Doubtful);
+        let damaged = self.damaged(&tree.dir, &tree.manifest, CheckScope::Unverified);
         Ok(self.note_damage(release, paths(&tree.dir, &damaged)))
     }
 
@@ -96,7 +96,7 @@ impl Store {
         disk::sync_dir(to)?;
         let numbered = (1..=u32::MAX).map(|number| to.join(DAMAGED).join(number.to_string()));
         let unused = numbered.filter(|dir| !dir.exists());
-        let damaged = self.damaged(&to.join(TREE), manifest, CheckScope::Doubtful);
+        let damaged = self.damaged(&to.join(TREE), manifest, CheckScope::Unverified);
         // A directory comes before its content.
         for (entry, aside) in damaged.into_iter().zip(unused) {
             replace(from, to, entry, &aside)?;
@@ -114,7 +114,7 @@ fn paths(tree: &Path, entries: &[&ManifestEntry]) -> Vec<PathBuf> {
 fn has_manifest(dir: &Path, release: ReleaseId) -> bool {
     let header = read_header(dir, release).and_then(|signed| header_of(release, &signed));
     header.is_ok_and(|it| {
-        fs::read(dir.join(MANIFEST)).is_ok_and(|frame| is_joined_from(&frame, &it.manifest))
+        fs::read(dir.join(MANIFEST)).is_ok_and(|frame| matches_pieces(&frame, &it.manifest))
     })
 }
 

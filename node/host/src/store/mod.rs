@@ -336,7 +336,8 @@ pub(crate) fn read_manifest(dir: &Path, release: ReleaseId) -> Result<Manifest, 
     let header = header_of(release, &read_header(dir, release)?)?;
     let path = dir.join(MANIFEST);
     let frame = fs::read(&path).at("read", &path)?;
-    Manifest::of_header(&header, &frame).map_err(|cause| StoreError::Manifest { release, cause })
+    Manifest::decode_for_header(&header, &frame)
+        .map_err(|cause| StoreError::Manifest { release, cause })
 }
 
 /// Decodes a header, and checks that it can be used.

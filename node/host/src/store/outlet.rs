@@ -58,7 +58,7 @@ impl<'a> Portioner<'a> {
 
     /// Offers the new ones among chunks that follow each other in the copy of an `entry`, which is at `path`.
     pub fn offer(&self, entry: usize, path: &Path, cuts: &[(u64, ChunkRef)]) {
-        let runs = portion::runs(&mut locked(&self.known), cuts);
+        let runs = portion::new_chunk_runs(&mut locked(&self.known), cuts);
         for run in runs {
             let portion = Portion {
                 seed: self.outlet.seed,

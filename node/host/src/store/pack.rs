@@ -20,7 +20,7 @@ use baton_release::header::ReadHeader as _;
 use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use baton_release::origin::Origin;
 use baton_spec::runtime;
-use baton_spec::service::Probe;
+use baton_spec::service::ReadinessProbe;
 use baton_spec::service::ServiceSpec;
 
 use super::cut::{Offer, copy_and_cut, copy_small};
@@ -245,11 +245,11 @@ impl Store {
             expires: request.expires,
             manifest: pieces,
             size_bytes: manifest.size_bytes(),
-            files: manifest.files(),
+            files: manifest.file_count(),
             ready_path: manifest.service().and_then(|spec| spec.ready.path()),
             is_grpc: manifest
                 .service()
-                .is_some_and(|spec| matches!(spec.ready.probe, Probe::Grpc(_))),
+                .is_some_and(|spec| matches!(spec.ready.probe, ReadinessProbe::Grpc(_))),
             intended: manifest
                 .service()
                 .map(|spec| spec.ready.intended.clone())
@@ -257,10 +257,10 @@ impl Store {
             closed: manifest.service().map(|spec| spec.site.closed.clone()).unwrap_or_default(),
             has_once: manifest.service().is_some_and(|spec| !spec.once.is_empty()),
             has_assets: manifest.service().is_some_and(|spec| !spec.assets.is_empty()),
-            tasks: manifest.service().map(ServiceSpec::titles).unwrap_or_default(),
+            tasks: manifest.service().map(ServiceSpec::task_summaries).unwrap_or_default(),
             origin: request.origin.clone(),
             build: request.build.clone(),
-            jobs: manifest.service().map(ServiceSpec::job_titles).unwrap_or_default(),
+            jobs: manifest.service().map(ServiceSpec::job_summaries).unwrap_or_default(),
         };
         let signed = match known_as(&header, &request.known, source)? {
             Some(known) => known.clone(),

@@ -285,7 +285,7 @@ impl Store {
         }
         let part = partial.part();
         let frame = fs::read(&part).at("read", &part)?;
-        let manifest = Manifest::of_header(&partial.header, &frame)
+        let manifest = Manifest::decode_for_header(&partial.header, &frame)
             .map_err(|cause| StoreError::Manifest { release, cause })?;
         disk::write_atomically(&partial.dir.join(MANIFEST), &frame)?;
         disk::remove_file(&part)?;

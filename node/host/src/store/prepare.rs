@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::ServiceName;
 use baton_mesh::swarm::Bitmap;
-use baton_release::dedup::{self, ChunkPlace};
+use baton_release::dedup::{self, ChunkLocation};
 use baton_release::manifest::{EntryKind, Manifest, ManifestEntry};
 
 use super::layout::{MANIFEST, TREE};
@@ -61,7 +61,7 @@ impl Store {
         self.check_space(found.iter().map(|file| file.needed).sum())?;
         let mut good = BTreeSet::new();
         for (entry, file) in found.iter().enumerate() {
-            good.extend(file.good.iter().map(|&offset| ChunkPlace { entry, offset }));
+            good.extend(file.good.iter().map(|&offset| ChunkLocation { entry, offset }));
         }
         let mut present = Bitmap::empty(tree.chunks());
         let mut resumed_bytes = 0;
@@ -102,8 +102,8 @@ impl Store {
     fn copy_within(
         &self,
         tree: &Tree,
-        good: &BTreeSet<ChunkPlace>,
-    ) -> Result<Vec<(u32, ChunkPlace)>, StoreError> {
+        good: &BTreeSet<ChunkLocation>,
+    ) -> Result<Vec<(u32, ChunkLocation)>, StoreError> {
         let copied = parallel::map(tree.chunks() as usize, |index| {
             let (chunk, places) = tree.chunk(index as u32)?;
             let Some(&source) = places.iter().find(|it| good.contains(it)) else { return Ok(None) };
@@ -152,7 +152,7 @@ impl Store {
                     Arc::new(Tree::new(other.id, dir.join(TREE), Arc::new(manifest)))
                 }
             };
-            let mut shared = dedup::shared(&indexes, &other.manifest);
+            let mut shared = dedup::shared_chunks(&indexes, &other.manifest);
             shared.retain(|(index, _)| !present.contains(*index));
             let copied = parallel::map_items(&shared, |&(index, source)| {
                 let (chunk, places) = tree.chunk(index)?;

@@ -123,7 +123,7 @@ pub fn write_release(
     let dir = tree.parent().ok_or(StoreError::Unknown(release))?;
     let (signed, manifest) = (read_header(dir, release)?, dir.join(MANIFEST));
     let frame = std::fs::read(&manifest).at("read", &manifest)?;
-    let manifest = Manifest::of_header(&header_of(release, &signed)?, &frame);
+    let manifest = Manifest::decode_for_header(&header_of(release, &signed)?, &frame);
     let manifest = manifest.map_err(|cause| StoreError::Manifest { release, cause })?;
     let (tree, files) = (Tree::new(release, tree.to_owned(), Arc::new(manifest)), Files::default());
     let chunks = chunks.cloned().unwrap_or_else(|| Bitmap::full(tree.chunks()));
@@ -179,14 +179,16 @@ impl Store {
         for piece in file.header.manifest.clone() {
             frame.extend(file.read(piece.len)?);
         }
-        let manifest = Manifest::of_header(&file.header, &frame);
+        let manifest = Manifest::decode_for_header(&file.header, &frame);
         let manifest = manifest.map_err(|cause| StoreError::Manifest { release, cause })?;
         let indexes = manifest.chunk_indexes();
         let mut missing = Bitmap::full(u32::try_from(indexes.len()).unwrap_or(u32::MAX));
         // Only releases of the same service count. The sender may have no right to learn what others contain.
         let older = self.list().into_iter().filter(|staged| staged.service == file.header.service);
         for old in older.filter_map(|staged| self.manifest(staged.id).ok()) {
-            dedup::shared(&indexes, &old).iter().for_each(|(index, _)| _ = missing.remove(*index));
+            dedup::shared_chunks(&indexes, &old)
+                .iter()
+                .for_each(|(index, _)| _ = missing.remove(*index));
         }
         Ok(missing)
     }
@@ -255,13 +257,13 @@ impl Store {
 mod tests {
     use std::fs;
 
-    use baton_spec::service::LEAST_FILE;
+    use baton_spec::service::MINIMAL_FILE;
 
     use super::super::tests::{listing, noise, pack, temp, write};
     use super::*;
 
     fn fill(source: &Path) {
-        write(source, "baton.toml", LEAST_FILE.as_bytes(), 0o644);
+        write(source, "baton.toml", MINIMAL_FILE.as_bytes(), 0o644);
         write(source, "bin/web", &noise(3_000_000, 1), 0o755);
         write(source, "copy", &noise(3_000_000, 1), 0o444);
     }

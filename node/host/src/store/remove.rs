@@ -163,7 +163,7 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use baton_spec::service::LEAST_FILE;
+    use baton_spec::service::MINIMAL_FILE;
 
     use super::super::tests::{pack, temp, write};
     use super::*;
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn work_that_finds_the_disk_full_gets_the_room_of_retired_releases() {
         let (source, data) = (temp(), temp());
-        write(source.path(), "baton.toml", LEAST_FILE.as_bytes(), 0o644);
+        write(source.path(), "baton.toml", MINIMAL_FILE.as_bytes(), 0o644);
         let store = Store::open(data.path()).unwrap();
         store.forget_packed(pack(&store, source.path(), "v1", 1).id);
         store.retire(&BTreeSet::new()).unwrap();

@@ -101,7 +101,7 @@ pub(super) fn finish(
     has_mode: &[bool],
 ) -> Result<(), StoreError> {
     // The tree is on one file system, so one sync covers it all.
-    let sync_all = manifest.files() >= SYNC_ALL_FROM_FILES;
+    let sync_all = manifest.file_count() >= SYNC_ALL_FROM_FILES;
     let mut files = Vec::new();
     let mut dirs = vec![(tree.to_owned(), TOP_MODE)];
     for (at, entry) in manifest.entries().iter().enumerate() {

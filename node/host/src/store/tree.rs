@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use baton_base::id::ReleaseId;
 use baton_mesh::chunk::ChunkRef;
-use baton_release::dedup::ChunkPlace;
+use baton_release::dedup::ChunkLocation;
 use baton_release::manifest::{EntryKind, Manifest};
 
 use super::disk;
@@ -29,7 +29,7 @@ pub(super) struct Tree {
     pub dir: PathBuf,
     pub manifest: Arc<Manifest>,
     /// Places where each of the manifest's distinct chunks belongs. Found when they are first needed.
-    places: OnceLock<Vec<Vec<ChunkPlace>>>,
+    places: OnceLock<Vec<Vec<ChunkLocation>>>,
     pub writeback: Writeback,
     /// The directory, from the first read or write on.
     open: OnceLock<Anchor>,
@@ -58,9 +58,9 @@ impl Tree {
     }
 
     /// Returns the chunk of that number, and every place where it belongs.
-    pub fn chunk(&self, index: u32) -> Result<(ChunkRef, &[ChunkPlace]), StoreError> {
+    pub fn chunk(&self, index: u32) -> Result<(ChunkRef, &[ChunkLocation]), StoreError> {
         let at = index as usize;
-        let places = self.places.get_or_init(|| self.manifest.places());
+        let places = self.places.get_or_init(|| self.manifest.chunk_locations());
         let chunk = self.manifest.unique_chunks().get(at).zip(places.get(at));
         let unknown = StoreError::NoChunk { release: self.release, index };
         chunk.map(|(chunk, places)| (*chunk, places.as_slice())).ok_or(unknown)
@@ -82,7 +82,7 @@ impl Tree {
     pub fn read(
         &self,
         files: &Files,
-        place: ChunkPlace,
+        place: ChunkLocation,
         chunk: ChunkRef,
     ) -> Result<Option<Vec<u8>>, StoreError> {
         let (path, len) = (self.path(place.entry), chunk.len as usize);
@@ -97,7 +97,12 @@ impl Tree {
     }
 
     /// Writes verified bytes to a place. Creates the file if it is not there.
-    pub fn write(&self, files: &Files, place: ChunkPlace, bytes: &[u8]) -> Result<(), StoreError> {
+    pub fn write(
+        &self,
+        files: &Files,
+        place: ChunkLocation,
+        bytes: &[u8],
+    ) -> Result<(), StoreError> {
         let mark =
             |way| self.written.get(place.entry).map(|ways| ways.fetch_or(way, Ordering::Relaxed));
         if let Some(entry) = self.manifest.entries().get(place.entry)

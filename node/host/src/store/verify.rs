@@ -49,7 +49,7 @@ impl Store {
             has_mode(readers::shown_mode(mode)) && !readers::of(&tree.join(&entry.path)).is_empty()
         };
         let is_cached = || {
-            scope == CheckScope::Doubtful && self.hashes.get(found.into()) == Some(digest(chunks))
+            scope == CheckScope::Unverified && self.hashes.get(found.into()) == Some(digest(chunks))
         };
         let read = || read_digest(&tree.open_file(&entry.path)?, chunks, |_| {});
         FileType::from_raw_mode(found.st_mode).is_file()
@@ -73,8 +73,8 @@ impl Store {
         let found = self.hashes.link(earlier, entry.path.as_ref(), || {
             disk::link_entry(earlier, tree, &entry.path).map(|()| is_linked = true)
         });
-        let is_intact =
-            found.is_ok_and(|found| self.is_intact_file(tree, entry, &found, CheckScope::Doubtful));
+        let is_intact = found
+            .is_ok_and(|found| self.is_intact_file(tree, entry, &found, CheckScope::Unverified));
         // A write to this name would reach the earlier release.
         if is_linked && !is_intact {
             disk::remove_file(&directory.join(&entry.path))?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_spec::container::check_variable;
-use baton_spec::service::{self, Probe};
+use baton_spec::service::{self, ReadinessProbe};
 use serde_json::Value;
 
 use super::Request;
@@ -34,7 +34,7 @@ pub(super) struct RunningContainer {
     /// File for its variables. They may be secret, so they stay on this server.
     pub(super) env_file: PathBuf,
     name: String,
-    ready: Probe,
+    ready: ReadinessProbe,
     inspected: Inspected,
     /// Files that the container has written outside of its volumes.
     written: Vec<String>,
@@ -57,7 +57,7 @@ impl RunningContainer {
         check(&inspected, name)?;
         let port = request.port.map_or_else(|| only_port(&ports(&inspected)), Ok)?;
         let (config, ready) = (inspected.config(port), readiness(request, port, &[]).await?);
-        if config.has_proxy() && matches!(ready, Probe::Tcp(_)) {
+        if config.has_proxy() && matches!(ready, ReadinessProbe::Tcp(_)) {
             return Err(Failed::refused(format!(
                 "no usual path answers at http://127.0.0.1:{port}: name one with --ready"
             )));

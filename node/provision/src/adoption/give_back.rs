@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_base::id::GroupName;
-use baton_rollout::fleet::policy::PolicyChange;
+use baton_rollout::cluster::policy::PolicyChange;
 
 use super::{leave, load, restart_here};
 use baton_api::caller::{Caller, person};

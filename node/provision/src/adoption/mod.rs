@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use baton_base::id::{GroupName, ReleaseId};
-use baton_rollout::fleet::command::Direction;
-use baton_rollout::fleet::group::Standing;
+use baton_rollout::cluster::command::RolloutDirection;
+use baton_rollout::cluster::group::MemberState;
 use give_back::clean_up;
 
 use baton_api::caller::{Caller, person};
@@ -260,7 +260,7 @@ impl Adoption<'_> {
             self.caller,
             self.group.clone(),
             seeded.release,
-            Direction::Forward,
+            RolloutDirection::Forward,
             false,
         )
         .await?;
@@ -357,7 +357,7 @@ async fn counted(caller: &Caller, group: &GroupName) -> Result<(), Failed> {
     loop {
         let rollout = caller.client.rollout(&group, &Which::default()).await?;
         let here = rollout.nodes.iter().find(|node| node.name == me);
-        if here.is_some_and(|node| node.standing == Standing::Counted) {
+        if here.is_some_and(|node| node.standing == MemberState::Counted) {
             return Ok(());
         }
         if Instant::now() >= until {

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 
 use baton_base::collect::CollectTree as _;
-use baton_rollout::agent::port::foreign;
-use baton_spec::service::{Probe, Readiness};
+use baton_rollout::agent::port_owner::foreign_listener;
+use baton_spec::service::{Readiness, ReadinessProbe};
 
 use super::{Request, kept};
 use baton_api::exit::Failed;
@@ -41,7 +41,7 @@ pub(super) struct Service {
     /// Other program that has the port.
     pub(super) port_owner: Option<String>,
     user: String,
-    ready: Probe,
+    ready: ReadinessProbe,
     host: Option<String>,
     /// Names of the WAR files, whose unpacked copies belong neither to a release nor to the server.
     pub(super) archives: Vec<String>,
@@ -81,7 +81,8 @@ impl Service {
         let others = [workers.as_slice(), &request.together].concat();
         let listeners = listener::on_port(port, &Family::Units { main: process, others })
             .map_err(Failed::refused)?;
-        let port_owner = foreign(&listeners, None).map(|(_, it)| it.declaration().to_owned());
+        let port_owner =
+            foreign_listener(&listeners, None).map(|(_, it)| it.port_owner_value().to_owned());
         let archives = kept::web_archives(&unit.directory);
         let ready = readiness(request, port, &archives).await?;
         let user = if settings.user.is_empty() { "root".to_owned() } else { settings.user };
@@ -138,7 +139,7 @@ impl Service {
                 toml::Value::from(Vec::from_iter(self.archives.iter().map(|it| format!("/{it}/"))));
             text = text.replacen("\n\n[ready]", &format!("\nexclude = {unpacked}\n\n[ready]"), 1);
         }
-        let host = self.host.as_deref().filter(|_| matches!(self.ready, Probe::Http(_)));
+        let host = self.host.as_deref().filter(|_| matches!(self.ready, ReadinessProbe::Http(_)));
         text + &host.map(|it| format!("host = {}\n", toml::Value::from(it))).unwrap_or_default()
     }
 }
@@ -214,18 +215,18 @@ async fn process_of(systemd: &mut Systemd, name: &str) -> Result<u32, Failed> {
     }
 }
 
-pub(super) fn ready_in_words(ready: &Probe) -> String {
+pub(super) fn ready_in_words(ready: &ReadinessProbe) -> String {
     match ready {
-        Probe::Http(url) => format!("ready at {url}"),
+        ReadinessProbe::Http(url) => format!("ready at {url}"),
         _ => "ready when it accepts connections".to_owned(),
     }
 }
 
 /// Returns the part of a `baton.toml` that every service needs.
-pub(super) fn definition(name: &str, ready: &Probe, port: u16) -> String {
+pub(super) fn definition(name: &str, ready: &ReadinessProbe, port: u16) -> String {
     let port = format!(":{port}");
     let ready = match ready {
-        Probe::Http(url) => format!("http = \"{}\"", url.replacen(&port, ":${port}", 1)),
+        ReadinessProbe::Http(url) => format!("http = \"{}\"", url.replacen(&port, ":${port}", 1)),
         _ => "tcp = \"127.0.0.1:${port}\"".to_owned(),
     };
     format!(
@@ -301,18 +302,18 @@ pub(super) async fn readiness(
     request: &Request,
     port: u16,
     archives: &[String],
-) -> Result<Probe, Failed> {
+) -> Result<ReadinessProbe, Failed> {
     // Tomcat's own first page says nothing about an application.
     let application = archives.first().filter(|_| !archives.iter().any(|it| it == "ROOT"));
     let path =
         request.ready.clone().or(application.map(|name| format!("/{}/", name.replace('#', "/"))));
     let path = path.as_deref();
     let paths = path.map_or_else(|| READY_PATHS.to_vec(), |path| vec![path]);
-    let at = |path| Probe::Http(format!("http://127.0.0.1:{port}{path}"));
+    let at = |path| ReadinessProbe::Http(format!("http://127.0.0.1:{port}{path}"));
     // Only root on this server sees the answers.
     let secrets = Secrets::default();
-    let ask = async |what: &Probe| {
-        let mut ready = Readiness::by(what.clone());
+    let ask = async |what: &ReadinessProbe| {
+        let mut ready = Readiness::with_probe(what.clone());
         ready.question.headers.extend(request.host.clone().map(|host| ("host".to_owned(), host)));
         probe(&ready, Path::new("/"), None, &secrets).await.map_err(|failure| failure.to_string())
     };
@@ -332,7 +333,7 @@ pub(super) async fn readiness(
         Some(path) => Err(Failed::refused(format!(
             "the service is not ready at {path}: {seen}\nName a page that answers with --ready"
         ))),
-        None => Ok(Probe::Tcp(format!("127.0.0.1:{port}"))),
+        None => Ok(ReadinessProbe::Tcp(format!("127.0.0.1:{port}"))),
     }
 }
 

@@ -105,7 +105,7 @@ impl Subject {
                 "your own units cannot run the worker {name} once for the group. First deploy a release without once"
             ));
         }
-        if self.settings.converted.is_some() || spec.needs_own_unit() {
+        if self.settings.converted.is_some() || spec.needs_custom_unit() {
             return Ok(());
         }
         if let Some((name, former)) =

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use baton_base::id::GroupName;
-use baton_rollout::behind::{Behind, HEALTH_PATH};
-use baton_rollout::fleet::settings::definition::Domains;
+use baton_rollout::cluster::settings::definition::GroupDomains;
+use baton_rollout::external_balancer::{ExternalBalancer, HEALTH_PATH};
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
@@ -21,7 +21,7 @@ use baton_host::site::Edition;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outer {
     /// The balancer; `None` removes the site.
-    pub behind: Option<Behind>,
+    pub behind: Option<ExternalBalancer>,
     /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up its port.
     pub groups: Option<BTreeSet<GroupName>>,
 }
@@ -39,7 +39,7 @@ impl Outer {
         add_own_lines(plan, group, &[CONNECTIONS]);
         let file = before.as_ref().map_or(file, |it| it.file.clone());
         let grant = Grant {
-            domains: Domains::default(),
+            domains: GroupDomains::default(),
             file,
             behind: Some(behind.clone()),
             is_default_server: false,
@@ -49,7 +49,7 @@ impl Outer {
             let words = format!(
                 "keep {} up to date: nginx passes port {port} to {group}, answers {HEALTH_PATH}, and takes the client's address and scheme only from {}",
                 grant.file.display(),
-                behind.in_words()
+                behind.to_flag_value()
             );
             let closed = before
                 .iter()

@@ -1,7 +1,7 @@
 //! Ports that an active ufw closes, and those that it does not protect. baton names them, and changes no firewall.
 
 use baton_host::config::{Config, ContainerConfig};
-use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::cluster::settings::definition::GroupKind;
 
 use super::Request;
 use super::change::output;

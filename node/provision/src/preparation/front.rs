@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
+use baton_rollout::cluster::settings::definition::GroupDomains;
 use baton_rollout::domain::Domain;
-use baton_rollout::fleet::settings::definition::Domains;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
@@ -37,7 +37,7 @@ const NAME_BYTES_MAX: usize = 46;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Front {
     /// Domains to serve.
-    pub domains: Domains,
+    pub domains: GroupDomains,
     /// New certificate of a person's own. Without it, the balancer keeps the one that it has.
     pub certificate: Option<Bundle>,
     /// Groups of the mesh, if they are known. A site of any other group is left over, and gives up its domains.
@@ -270,7 +270,7 @@ pub(super) fn is_of_nginx(port: u16) -> bool {
 
 /// Returns the change that stores a grant. A first one shows the site as it will be with its certificates.
 fn change_to(group: &GroupName, before: Option<&Grant>, grant: &Grant) -> Result<Change, String> {
-    let (path, Domains { names, has_own_certificate }) = (Grant::path(group), &grant.domains);
+    let (path, GroupDomains { names, has_own_certificate }) = (Grant::path(group), &grant.domains);
     let earlier = before.map_or(&[][..], |it| &it.domains.names);
     let dropped =
         Vec::from_iter(earlier.iter().filter(|it| !names.contains(it)).map(Domain::as_str));
@@ -297,7 +297,7 @@ fn change_to(group: &GroupName, before: Option<&Grant>, grant: &Grant) -> Result
     if !names.is_empty() {
         words.push(format!(
             "serve {} for {group}, and note that in {}",
-            grant.domains.in_words(),
+            grant.domains.describe(),
             path.display()
         ));
     }

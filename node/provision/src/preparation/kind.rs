@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 use std::path::Path;
 
 use baton_base::id::GroupName;
-use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::cluster::settings::definition::GroupKind;
 
 use super::change::{Change, NewFile, Rights, output};
 use super::{Plan, Request};

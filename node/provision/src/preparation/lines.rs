@@ -11,7 +11,9 @@ use baton_files::file::replace_private;
 use baton_host::line_files::{self, PRESETS, Preset, is_preset, place, text_at};
 use baton_host::preparation_records::{Written, hash, store};
 use baton_host::site;
-use baton_rollout::fleet::settings::lines::{LINES_BYTES_MAX, LinePart, Lines};
+use baton_rollout::cluster::settings::snippets::{
+    ConfigSnippets, SNIPPETS_BYTES_MAX, SnippetTarget,
+};
 use serde::{Deserialize, Serialize};
 
 use super::change::{NewFile, Rights, at, delete, indented, output};
@@ -25,9 +27,9 @@ pub struct WantedLines {
     /// Hash of all lines of the group.
     pub hash: String,
     /// Parts that this server reads. Files of other parts stay.
-    pub parts: BTreeSet<LinePart>,
+    pub parts: BTreeSet<SnippetTarget>,
     /// Files of these parts.
-    pub files: Lines,
+    pub files: ConfigSnippets,
 }
 
 /// Change of one file.
@@ -40,7 +42,7 @@ struct Edit {
 
 impl Edit {
     fn is_of_domain(&self) -> bool {
-        matches!(LinePart::of(&self.path), Some((LinePart::Domain, _)))
+        matches!(SnippetTarget::parse_path(&self.path), Some((SnippetTarget::Domain, _)))
     }
 }
 
@@ -61,8 +63,9 @@ impl LinesChange {
             .map(String::as_str)
             .chain(PRESETS.map(|preset| preset.path));
         let edits = paths.collect_set().into_iter().filter_map(|path| {
-            let place = place(&self.group, path)
-                .filter(|_| LinePart::of(path).is_some_and(|(part, _)| parts.contains(&part)))?;
+            let place = place(&self.group, path).filter(|_| {
+                SnippetTarget::parse_path(path).is_some_and(|(part, _)| parts.contains(&part))
+            })?;
             let before = text_at(&place);
             let preset = PRESETS.iter().find(|preset| {
                 preset.path == path
@@ -87,7 +90,7 @@ impl LinesChange {
 
     fn pool_edit(&self) -> Option<Edit> {
         let place = Some(site::pool_file(&self.group))
-            .filter(|_| self.wanted.parts.contains(&LinePart::Php))?;
+            .filter(|_| self.wanted.parts.contains(&SnippetTarget::Php))?;
         let before = std::fs::read_to_string(&place).ok()?;
         let after =
             pool_with_include(&self.group, &before, self.wanted.files.0.contains_key("php.conf"));
@@ -107,7 +110,7 @@ impl LinesChange {
         let is_odd = |edit: &&Edit| {
             edit.place.is_symlink()
                 || edit.before.as_ref().is_some_and(|text| {
-                    text.len() > LINES_BYTES_MAX || text.contains(char::REPLACEMENT_CHARACTER)
+                    text.len() > SNIPPETS_BYTES_MAX || text.contains(char::REPLACEMENT_CHARACTER)
                 })
         };
         if let Some(odd) = edits.iter().find(is_odd) {
@@ -139,7 +142,7 @@ impl LinesChange {
 
     /// Whether PHP needs a restart for this change.
     pub(super) fn changes_php(&self) -> bool {
-        self.wanted.parts.contains(&LinePart::Php)
+        self.wanted.parts.contains(&SnippetTarget::Php)
             && site::php_socket(&self.group).exists()
             && text_at(&line_files::php_file(&self.group)).as_ref()
                 != self.wanted.files.0.get("php.conf").map(|text| &text.0)
@@ -215,9 +218,9 @@ impl LinesChange {
         earlier: Option<Rights>,
     ) -> Result<(), String> {
         let Some(text) = text else { return delete(place) };
-        let reader = match LinePart::of(path) {
+        let reader = match SnippetTarget::parse_path(path) {
             None => return baton_files::file::replace(place, text).map_err(at(place)),
-            Some((LinePart::Php, _)) => self.php_user.as_str(),
+            Some((SnippetTarget::Php, _)) => self.php_user.as_str(),
             Some(_) => site::web_user(),
         };
         let rights = Rights {
@@ -276,8 +279,8 @@ pub fn shown(path: &str, text: &str) -> String {
 }
 
 /// Whether nginx would find the directive of a preset twice in one block.
-fn is_overridden(preset: &Preset, files: &Lines) -> bool {
-    let part = |path| LinePart::of(path).map(|(part, _)| part);
+fn is_overridden(preset: &Preset, files: &ConfigSnippets) -> bool {
+    let part = |path| SnippetTarget::parse_path(path).map(|(part, _)| part);
     let mut beside = files
         .0
         .iter()

@@ -6,9 +6,9 @@ use baton_api::settings::SettingsView;
 use baton_balancer::domains::certificate::Bundle;
 use baton_base::id::GroupName;
 use baton_host::nginx::site_settings::Hop;
-use baton_rollout::fleet::document::site::SiteSettings;
-use baton_rollout::fleet::settings::definition::GroupKind;
-use baton_rollout::fleet::settings::lines::{LinePart, Lines};
+use baton_rollout::cluster::document::site::SiteSettings;
+use baton_rollout::cluster::settings::definition::GroupKind;
+use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
 use serde::{Deserialize, Serialize};
 
 use super::behind::Outer;
@@ -22,7 +22,7 @@ pub struct Blueprint {
     /// Definition, with the changes of the command.
     pub settings: SettingsView,
     /// Own lines for nginx and PHP; `None` leaves those of each server alone.
-    pub lines: Option<Lines>,
+    pub lines: Option<ConfigSnippets>,
     /// New certificate of a person's own.
     pub certificate: Option<Bundle>,
     /// Server to imitate.
@@ -77,13 +77,13 @@ pub struct Request {
 
 impl Blueprint {
     /// Returns the parts of own lines that a server in this role reads.
-    pub fn line_parts(&self, role: Role) -> BTreeSet<LinePart> {
+    pub fn line_parts(&self, role: Role) -> BTreeSet<SnippetTarget> {
         let SettingsView { kind, behind, .. } = &self.settings;
         let is_front = (role.has_domains && self.settings.has_balancer_site())
             || (role.serves && behind.is_some());
         let mut parts =
-            LinePart::for_role(role.serves && kind.is_some_and(GroupKind::is_site), is_front);
-        parts.retain(|part| *part != LinePart::Php || *kind == Some(GroupKind::Php));
+            SnippetTarget::for_role(role.serves && kind.is_some_and(GroupKind::is_site), is_front);
+        parts.retain(|part| *part != SnippetTarget::Php || *kind == Some(GroupKind::Php));
         parts
     }
 
@@ -116,7 +116,7 @@ impl Blueprint {
             outer: (role.serves && settings.behind.is_some()).then(outer),
             lines: lines.map(|all| WantedLines {
                 hash: all.hash(),
-                files: all.only(&parts),
+                files: all.for_targets(&parts),
                 parts,
             }),
         }

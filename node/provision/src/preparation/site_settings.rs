@@ -10,7 +10,7 @@ use baton_host::nginx::own_lines::sets;
 use baton_host::nginx::site_settings::{Hop, STEM};
 use baton_host::preparation_records::Written;
 use baton_host::site;
-use baton_rollout::fleet::document::site::SiteSettings;
+use baton_rollout::cluster::document::site::SiteSettings;
 
 use super::change::{Change, at, delete, indented, output};
 use super::{Plan, Request};

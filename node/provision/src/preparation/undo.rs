@@ -20,7 +20,7 @@ use baton_host::line_files::{self, PRESETS, place, text_at};
 use baton_host::nginx::site_settings::Hop;
 use baton_host::preparation_records::{Unfinished, Written};
 use baton_host::site;
-use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::cluster::settings::definition::GroupKind;
 use baton_service::container::{rescue, volumes};
 use baton_service::directory::Directory;
 use baton_service::{home, systemd};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use baton_base::id::ReleaseId;
 use baton_spec::container::ContainerSpec;
-use baton_spec::service::Run;
+use baton_spec::service::ProcessSpec;
 use tokio::time::timeout;
 
 use super::log_limit;
@@ -73,7 +73,7 @@ impl Container {
     }
 
     /// Returns the client with its options, up to the image. The settings of the server come last, and so they win.
-    pub(crate) fn options(&self, run: &Run) -> Vec<String> {
+    pub(crate) fn options(&self, run: &ProcessSpec) -> Vec<String> {
         let Self { name, image, client, spec, config, volumes } = self;
         let mut words =
             vec![client.display().to_string(), "run".to_owned(), "--pull=never".to_owned()];

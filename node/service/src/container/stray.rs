@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use baton_rollout::fleet::settings::definition::{GroupKind, Layout};
+use baton_rollout::cluster::settings::definition::{GroupKind, ServiceLayout};
 use baton_rollout::slot::Slot;
 use serde::{Deserialize, Serialize};
 
@@ -35,8 +35,11 @@ impl StrayDatabase {
     /// Returns the value of `--persist` that keeps the database, if a group of this kind accepts one.
     pub fn persist(&self, kind: Option<GroupKind>) -> Option<&str> {
         self.directory.as_deref().filter(|directory| {
-            let layout =
-                Layout { persist: [(*directory).to_owned()].into(), kind, ..Layout::default() };
+            let layout = ServiceLayout {
+                persist: [(*directory).to_owned()].into(),
+                kind,
+                ..ServiceLayout::default()
+            };
             layout.check().is_ok()
                 && !directory.contains(',')
                 && !volumes::looks_like_file(directory.as_ref())

@@ -3,7 +3,7 @@
 use std::io;
 
 use baton_host::nginx::site_rules::FORMER_VIEW;
-use baton_rollout::agent::steering::FILES_LINGER;
+use baton_rollout::agent::upstream_selection::FILES_LINGER_DURATION;
 
 use super::anchor::Changes as _;
 use super::{Directory, step};
@@ -25,11 +25,11 @@ impl Directory {
         }
     }
 
-    /// Removes the link after [`FILES_LINGER`], on a thread of its own.
+    /// Removes the link after [`FILES_LINGER_DURATION`], on a thread of its own.
     pub(crate) fn forget_former_later(&self) {
         let directory = self.clone();
         std::thread::spawn(move || {
-            std::thread::sleep(FILES_LINGER);
+            std::thread::sleep(FILES_LINGER_DURATION);
             if let Err(error) = directory.forget_former() {
                 tracing::warn!(directory = %directory.path.display(), %error, "the site still serves the files of the former release's pages");
             }

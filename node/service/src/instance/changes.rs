@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use baton_base::id::{ReleaseId, RevisionId};
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::fleet::proxies;
+use baton_rollout::cluster::trusted_proxies;
 
 use super::Service;
 use crate::launch::Launch;
@@ -47,7 +47,8 @@ impl<S: Supervisor> Service<S> {
             Some(running) => self.setup.launcher.lacks_proxy(&self.setup.dir, running).await,
             None => false,
         };
-        let changed = proxies::outdated(lacks_proxy, settings.changed_since(&before));
+        let changed =
+            trusted_proxies::join_changed_settings(lacks_proxy, settings.changed_since(&before));
         if changed != self.changed {
             self.changed.clone_from(&changed);
             self.tell(ServiceEvent::Outdated(changed)).await;

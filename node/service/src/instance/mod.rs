@@ -16,14 +16,14 @@ use baton_base::collect::CollectTree as _;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{GroupName, ReleaseId, RevisionId};
 use baton_base::time;
-use baton_rollout::agent::controller::{Balance, ServiceAction};
-use baton_rollout::agent::port::PortCheck;
+use baton_rollout::agent::controller::{BalancerInstruction, ServiceAction};
+use baton_rollout::agent::port_owner::PortCheck;
 use baton_rollout::agent::service::ProbeFailure;
 use baton_rollout::agent::service::ServiceEvent;
 use baton_rollout::agent::warm_up::WarmUp;
-use baton_rollout::fleet::canary::Weight;
+use baton_rollout::cluster::canary::Weight;
 use baton_rollout::slot::InstanceName;
-use baton_spec::service::{Probe, Run};
+use baton_spec::service::{ProcessSpec, ReadinessProbe};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
@@ -95,7 +95,7 @@ struct Service<S> {
     /// Time of a start by the daemon, while the service is probed more often than its release says.
     awaited_since: Option<Instant>,
     /// Last instruction for the balancer.
-    balance: Option<Balance>,
+    balance: Option<BalancerInstruction>,
     weight: Weight,
     /// Whether this is the only slot, or the active one of two.
     is_active: bool,
@@ -229,7 +229,7 @@ impl<S: Supervisor> Service<S> {
     /// Records that a process of `release` runs which the daemon has not started.
     fn found(&mut self, release: ReleaseId) {
         if !self.port.is_due() {
-            self.port = PortCheck::Advised;
+            self.port = PortCheck::WarnOnly;
         }
         match self.setup.launcher.load_for(release, self.audience()) {
             Ok(launch) => self.running = Some(launch),
@@ -259,7 +259,7 @@ impl<S: Supervisor> Service<S> {
             ServiceAction::CopyAhead { release } => self.copy_ahead(release),
             ServiceAction::Balance(balance) => {
                 // Maintenance may have restarted the service since its last probe.
-                if self.balance == Some(Balance::Out) {
+                if self.balance == Some(BalancerInstruction::Out) {
                     (self.was_ready, self.probe_at) = (false, Instant::now());
                 }
                 self.balance = Some(balance);
@@ -335,7 +335,7 @@ impl<S: Supervisor> Service<S> {
     }
 
     fn is_in_use(&self) -> bool {
-        self.is_active && self.balance == Some(Balance::Up)
+        self.is_active && self.balance == Some(BalancerInstruction::Up)
     }
 
     /// Makes the group's directory and its link lead to the release of this slot, if the slot is in use.
@@ -437,7 +437,8 @@ impl<S: Supervisor> Service<S> {
             self.show(&launch, true).await?;
         }
         // Without a question, an early probe would take a process for ready that is about to fail.
-        let can_tell = !launch.kind.has_process() || launch.spec.ready.probe != Probe::Nothing(());
+        let can_tell =
+            !launch.kind.has_process() || launch.spec.ready.probe != ReadinessProbe::Nothing(());
         (self.running, self.crash, self.has_arrived) = (Some(launch), None, false);
         self.record_settings().await;
         self.become_current().await;
@@ -465,7 +466,7 @@ impl<S: Supervisor> Service<S> {
     }
 
     async fn stop(&mut self) {
-        let by_default = Run::by_unit();
+        let by_default = ProcessSpec::for_custom_unit();
         let run = self.running.as_ref().map_or(&by_default, |running| &running.spec.run);
         failpoint::reach(Failpoint::Drained);
         let reason = self.supervisor.stop(run).await;
@@ -474,7 +475,10 @@ impl<S: Supervisor> Service<S> {
     }
 
     async fn retire(&mut self) {
-        let run = self.running.take().map_or_else(Run::by_unit, |running| running.spec.run);
+        let run = self
+            .running
+            .take()
+            .map_or_else(ProcessSpec::for_custom_unit, |running| running.spec.run);
         failpoint::reach(Failpoint::Drained);
         self.supervisor.retire(&run).await;
         failpoint::reach(Failpoint::Stopped);

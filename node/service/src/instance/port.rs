@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use baton_rollout::agent::port::{PortCheck, PortVerdict};
+use baton_rollout::agent::port_owner::{PortCheck, PortCheckResult};
 use baton_rollout::agent::service::ServiceEvent;
 
 use super::Service;
@@ -30,7 +30,7 @@ impl<S: Supervisor> Service<S> {
                 .map_err(|error| format!("{}: {error}", mark.display()))?;
             write_atomically(&mark, b"").map_err(|it| it.to_string())?;
         }
-        Ok(if mark.exists() { PortCheck::Required } else { PortCheck::Advised })
+        Ok(if mark.exists() { PortCheck::Required } else { PortCheck::WarnOnly })
     }
 
     /// Decides whether a probe counts that has passed.
@@ -72,10 +72,10 @@ impl<S: Supervisor> Service<S> {
         if let Some(address) = local.filter(|_| launcher.socket().is_none()) {
             self.tell(ServiceEvent::ListensLocally(address)).await;
         }
-        match self.port.judge(&listeners, launcher.config.port_owner.as_deref()) {
-            PortVerdict::Passed => Ok(()),
-            PortVerdict::Failed(why) => Err(why),
-            PortVerdict::Warned(warning) => {
+        match self.port.evaluate(&listeners, launcher.config.port_owner.as_deref()) {
+            PortCheckResult::Passed => Ok(()),
+            PortCheckResult::Failed(why) => Err(why),
+            PortCheckResult::Warned(warning) => {
                 tracing::warn!(group = %self.setup.group, "{warning}");
                 self.tell(ServiceEvent::ForeignPort(warning)).await;
                 Ok(())

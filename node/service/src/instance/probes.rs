@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use baton_base::id::ReleaseId;
-use baton_rollout::agent::service::{ProbeFailure, ServiceEvent, WorkerState, pause_until_ready};
-use baton_spec::service::Probe;
+use baton_rollout::agent::service::{
+    ProbeFailure, ServiceEvent, WorkerState, startup_probe_interval,
+};
+use baton_spec::service::ReadinessProbe;
 
 use super::{COUNT_EVERY, Service};
 use crate::supervisor::Supervisor;
@@ -21,7 +23,7 @@ impl<S: Supervisor> Service<S> {
             let (answers, secrets) = (self.probed.clone(), self.setup.launcher.secrets.clone());
             let (prober, domain) = (self.prober.clone(), self.setup.launcher.offer.domain());
             let needs_user =
-                matches!(what.probe, Probe::Command(_)) || what.question.socket.is_some();
+                matches!(what.probe, ReadinessProbe::Command(_)) || what.question.socket.is_some();
             let user = if needs_user { self.supervisor.process_user() } else { Ok(None) };
             tokio::spawn(async move {
                 let answer = match user {
@@ -32,7 +34,7 @@ impl<S: Supervisor> Service<S> {
             });
         }
         self.awaited_since
-            .map_or(ready.interval, |it| pause_until_ready(it.elapsed(), ready.interval))
+            .map_or(ready.interval, |it| startup_probe_interval(it.elapsed(), ready.interval))
     }
 
     pub(super) async fn take_answer(
@@ -41,7 +43,7 @@ impl<S: Supervisor> Service<S> {
         answer: Result<(), ProbeFailure>,
     ) {
         self.probing = false;
-        if self.warm_up.believes_probe(self.awake_time())
+        if self.warm_up.trusts_probe(self.awake_time())
             && self.running.as_ref().is_some_and(|running| running.release == release)
         {
             let answer = if answer.is_ok() {

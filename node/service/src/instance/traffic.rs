@@ -4,10 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 
 use baton_base::failpoint::{self, Failpoint};
-use baton_rollout::agent::controller::Balance;
+use baton_rollout::agent::controller::BalancerInstruction;
 use baton_rollout::agent::service::ProbeFailure;
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::shutdown::{Input, ShutdownDrain, Step};
+use baton_rollout::agent::shutdown::{Input, ShutdownDrain, ShutdownStep};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -22,14 +22,14 @@ impl<S: Supervisor> Service<S> {
     /// started, perhaps together with its machine, does not know yet whether the service works.
     pub(super) fn tell_balancer(&self) {
         let Some(balance) = self.balance.clone() else { return };
-        let drains = balance == Balance::Drain;
+        let drains = balance == BalancerInstruction::Drain;
         let state = match balance {
-            Balance::Up if !self.was_ready => return,
-            Balance::Up => AgentState::Up { weight_percent: self.weight.0 },
-            Balance::Drain => AgentState::Drain,
-            Balance::Out => AgentState::DownDrain,
-            Balance::Idle => AgentState::Idle,
-            Balance::Down { reason } => AgentState::Down { reason },
+            BalancerInstruction::Up if !self.was_ready => return,
+            BalancerInstruction::Up => AgentState::Up { weight_percent: self.weight.0 },
+            BalancerInstruction::Drain => AgentState::Drain,
+            BalancerInstruction::Out => AgentState::DownDrain,
+            BalancerInstruction::Idle => AgentState::Idle,
+            BalancerInstruction::Down { reason } => AgentState::Down { reason },
         };
         if let Some(agent_check) = &self.setup.agent_check {
             agent_check.set(self.setup.launcher.balanced_as(), state);
@@ -94,28 +94,28 @@ impl<S: Supervisor> Service<S> {
         let mut steps = ShutdownDrain::new(&running.spec.drain, agent_check.is_some());
         loop {
             let input = match steps.step() {
-                Step::Withdraw => {
+                ShutdownStep::Withdraw => {
                     self.tell(ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown))).await;
                     agent_check.inspect(|it| {
                         it.set(self.setup.launcher.balanced_as(), AgentState::DownDrain)
                     });
                     Input::Withdrawn
                 }
-                Step::RunHook { within } => {
+                ShutdownStep::RunHook { timeout: within } => {
                     let hook = self.setup.hooks.run(Hook::BeforeDrain, Some(running));
                     timeout(within, hook).await.map_or(Input::Timeout, |_| Input::HookEnded)
                 }
-                Step::Wait(time) => {
+                ShutdownStep::Wait(time) => {
                     sleep(time).await;
                     Input::Timeout
                 }
-                Step::Count { within } => {
+                ShutdownStep::Count { timeout: within } => {
                     match timeout(within, self.clients(drain::unanswered)).await {
                         Ok(clients) => Input::Counted(clients.map(|it| it.len())),
                         Err(_) => Input::Timeout,
                     }
                 }
-                Step::Stop => return self.supervisor.shut_down(&running.spec.run).await,
+                ShutdownStep::Stop => return self.supervisor.shut_down(&running.spec.run).await,
             };
             if let Some(overdue) = steps.handle(self.awake_time(), input) {
                 tracing::warn!(%group, "{overdue}");

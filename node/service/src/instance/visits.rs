@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use baton_rollout::agent::service::ServiceEvent;
-use baton_rollout::agent::visit::{Tour, VisitOrder};
-use baton_spec::question::HttpQuestion;
-use baton_spec::service::Probe;
+use baton_rollout::agent::visit::{VisitRequest, VisitResult};
+use baton_spec::http_probe::HttpProbeOptions;
+use baton_spec::service::ReadinessProbe;
 use hyper::Uri;
 
 use super::Service;
@@ -25,7 +25,7 @@ const WRITES_WITHIN: Duration = Duration::from_millis(200);
 
 impl<S: Supervisor> Service<S> {
     /// Visits the service in the background. Without a way to it, the visit is empty.
-    pub(super) fn start_visit(&self, order: VisitOrder) {
+    pub(super) fn start_visit(&self, order: VisitRequest) {
         let launcher = &self.setup.launcher;
         let port = launcher.port(self.audience());
         let way = self.running.as_ref().and_then(|it| way_to(it, port, &order));
@@ -35,10 +35,10 @@ impl<S: Supervisor> Service<S> {
             .then(|| launcher.config.unit_of(launcher.slot).name);
         let (dir, secrets) = (self.setup.dir.clone(), launcher.secrets.clone());
         self.tell_later(async move {
-            let (mut tour, began) = (Tour::default(), since_1970());
+            let (mut tour, began) = (VisitResult::default(), since_1970());
             if let Some((authority, question)) = way {
                 let visitor =
-                    Visitor { authority, question, site: order.site, user, within: order.within };
+                    Visitor { authority, question, site: order.site, user, within: order.timeout };
                 tour.stops = visitor.visit(&order.pages).await;
             }
             if !tour.broken_pages().is_empty() {
@@ -60,13 +60,13 @@ impl<S: Supervisor> Service<S> {
 fn way_to(
     launch: &Launch,
     port: Option<String>,
-    order: &VisitOrder,
-) -> Option<(String, HttpQuestion)> {
+    order: &VisitRequest,
+) -> Option<(String, HttpProbeOptions)> {
     let ready = &launch.spec.ready;
     let probed = match &ready.probe {
-        Probe::Http(address) => address.parse::<Uri>().ok()?.authority().cloned(),
-        Probe::Tcp(address) => address.parse().ok(),
-        Probe::Command(_) | Probe::Grpc(_) | Probe::Nothing(()) => None,
+        ReadinessProbe::Http(address) => address.parse::<Uri>().ok()?.authority().cloned(),
+        ReadinessProbe::Tcp(address) => address.parse().ok(),
+        ReadinessProbe::Command(_) | ReadinessProbe::Grpc(_) | ReadinessProbe::Nothing(()) => None,
     };
     let mut question = ready.question.clone();
     let is_elsewhere = |port: &String| {
@@ -74,7 +74,7 @@ fn way_to(
             && launch.kind.has_process()
             && question.socket.is_none()
     };
-    let is_http = matches!(ready.probe, Probe::Http(_));
+    let is_http = matches!(ready.probe, ReadinessProbe::Http(_));
     let authority = match port.filter(|it| !is_http || (order.site.is_some() && is_elsewhere(it))) {
         Some(port) => {
             question.has_tls = false;

@@ -5,8 +5,8 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use baton_spec::runtime::{DIRECTORY, Tool};
-use baton_spec::service::{BuildSpec, Probe, Recipe, ServiceFile, ServiceSpec};
+use baton_spec::runtime::{DIRECTORY, RuntimeTool};
+use baton_spec::service::{BuildRecipe, BuildSpec, ReadinessProbe, ServiceFile, ServiceSpec};
 use elf::ElfStream;
 use elf::abi::{
     DT_NEEDED, DT_RPATH, DT_RUNPATH, EM_386, EM_AARCH64, EM_ARM, EM_RISCV, EM_X86_64, SHT_DYNSYM,
@@ -31,7 +31,7 @@ const OF_SYSTEM: [&str; 3] = ["/usr/bin/", "/usr/sbin/", "/bin/"];
 /// Returns the first word of each command. A job may fail without harm to the service, as it could before.
 fn programs(spec: &ServiceSpec) -> impl Iterator<Item = (&str, Need)> {
     let probe = match &spec.ready.probe {
-        Probe::Command(command) => Some(command),
+        ReadinessProbe::Command(command) => Some(command),
         _ => None,
     };
     let certain = spec
@@ -58,7 +58,7 @@ fn add_program(demands: &mut Demands, program: &str, need: Need) {
 }
 
 fn is_brought(file: &ServiceFile, program: &str) -> bool {
-    Tool::of_program(program).is_some_and(|it| file.runtime.tools.contains_key(&it))
+    RuntimeTool::for_executable(program).is_some_and(|it| file.runtime.tools.contains_key(&it))
 }
 
 /// Returns what the servers need for a release that this machine has not built yet.
@@ -71,12 +71,12 @@ pub fn before_build(file: &ServiceFile) -> Demands {
         if is_foreign
             && !(has_runtime
                 && is_brought(file, program)
-                && Tool::of_program(program).is_some_and(Tool::is_shipped))
+                && RuntimeTool::for_executable(program).is_some_and(RuntimeTool::is_shipped))
         {
             add_program(&mut demands, program, need);
         }
     }
-    let is_image = matches!(file.build, Some(BuildSpec { recipe: Recipe::Image(_), .. }));
+    let is_image = matches!(file.build, Some(BuildSpec { recipe: BuildRecipe::Image(_), .. }));
     demands.processor = processors().into_iter().next().filter(|_| has_runtime || is_image);
     demands
 }
@@ -97,13 +97,13 @@ fn programs_of_step(command: &[String]) -> Vec<&str> {
 pub fn of_build(file: &ServiceFile, build: &BuildSpec) -> Demands {
     let mut demands = Demands { packages: build.packages.clone(), ..Demands::default() };
     let programs = match &build.recipe {
-        Recipe::Command { command, install, .. } => install
+        BuildRecipe::Command { command, install, .. } => install
             .iter()
             .map(|it| &it.command)
             .chain([command])
             .flat_map(|it| programs_of_step(it))
             .collect(),
-        Recipe::Image(_) => Vec::new(),
+        BuildRecipe::Image(_) => Vec::new(),
     };
     for (at, program) in programs
         .into_iter()

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use baton_base::collect::CollectTree as _;
-use baton_spec::runtime::{Tool, is_package};
+use baton_spec::runtime::{RuntimeTool, is_package_name};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
@@ -157,9 +157,12 @@ fn in_words(verb: &str, lacks: &[&Lack]) -> Option<String> {
     let names =
         Vec::from_iter(lacks.iter().map(|it| it.name.escape_debug().to_string())).join(", ");
     let packages =
-        lacks.iter().map(|it| it.package.as_str()).filter(|it| is_package(it)).collect_set();
-    let tools =
-        lacks.iter().filter_map(|it| Tool::of_program(&it.name)).map(Tool::name).collect_set();
+        lacks.iter().map(|it| it.package.as_str()).filter(|it| is_package_name(it)).collect_set();
+    let tools = lacks
+        .iter()
+        .filter_map(|it| RuntimeTool::for_executable(&it.name))
+        .map(RuntimeTool::name)
+        .collect_set();
     let install = (!packages.is_empty()).then(|| {
         let packages = Vec::from_iter(packages).join(" ");
         match find("apt-get") {

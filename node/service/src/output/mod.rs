@@ -56,7 +56,8 @@ pub fn read(config: &Config, group: &GroupName, query: &OutputQuery) -> Result<O
     match settings.and_then(|it| ServiceKind::of(it, Init::here())).map(ServiceKind::start) {
         Some(Start::Shim) => {
             let mut directories = shim_workers::directories(&config.run_dir, group);
-            directories.extend(Slot::BOTH.map(|slot| state_dir(&config.run_dir, &slot.of(group))));
+            directories
+                .extend(Slot::BOTH.map(|slot| state_dir(&config.run_dir, &slot.with_name(group))));
             files::read(&directories, page)
                 .map_err(|error| format!("the output cannot be read: {error}"))
         }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use baton_host::user::ProcessUser;
 use baton_rollout::agent::service::ProbeFailure;
-use baton_spec::service::{Probe, Readiness};
+use baton_spec::service::{Readiness, ReadinessProbe};
 
 use super::probe;
 use crate::secrets::Secrets;
@@ -50,7 +50,9 @@ impl Prober {
 }
 
 fn under_domain(ready: &Readiness, domain: &str) -> Option<Readiness> {
-    if !matches!(ready.probe, Probe::Http(_)) || ready.question.headers.contains_key("host") {
+    if !matches!(ready.probe, ReadinessProbe::Http(_))
+        || ready.question.headers.contains_key("host")
+    {
         return None;
     }
     let mut public = ready.clone();
@@ -73,7 +75,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let ready = Readiness {
             timeout: std::time::Duration::from_secs(30),
-            ..Readiness::by(Probe::Http(format!("http://{}/", listener.local_addr().unwrap())))
+            ..Readiness::with_probe(ReadinessProbe::Http(format!(
+                "http://{}/",
+                listener.local_addr().unwrap()
+            )))
         };
         let rejected = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&rejected);

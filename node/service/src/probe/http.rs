@@ -3,7 +3,7 @@
 use std::num::NonZeroU16;
 
 use baton_rollout::agent::service::ProbeFailure;
-use baton_spec::question::HttpQuestion;
+use baton_spec::http_probe::HttpProbeOptions;
 use baton_spec::service::http_port;
 use http_body_util::{BodyExt, Empty};
 use hyper::body::{Bytes, Incoming};
@@ -29,7 +29,7 @@ const LOGINS: [&str; 5] = ["login", "log_in", "signin", "sign_in", "sign-in"];
 
 pub(super) async fn ask(
     address: &str,
-    question: &HttpQuestion,
+    question: &HttpProbeOptions,
     user: Option<ProcessUser>,
     secrets: &Secrets,
 ) -> Result<(), ProbeFailure> {
@@ -60,7 +60,7 @@ pub(crate) type Answered = (Response<Incoming>, AbortOnDropHandle<hyper::Result<
 /// Sends one `GET` on a connection of its own.
 pub(crate) async fn send(
     address: &str,
-    question: &HttpQuestion,
+    question: &HttpProbeOptions,
     user: Option<ProcessUser>,
 ) -> Result<Answered, ProbeFailure> {
     let uri: Uri = address.parse().map_err(|error| format!("{address}: {error}"))?;
@@ -160,7 +160,7 @@ async fn exchange(
 
 async fn judge(
     response: Response<Incoming>,
-    question: &HttpQuestion,
+    question: &HttpProbeOptions,
     secrets: &Secrets,
 ) -> Result<(), String> {
     let status = response.status().as_u16();

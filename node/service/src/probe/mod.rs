@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use baton_rollout::agent::service::ProbeFailure;
-use baton_spec::service::{Probe, Readiness};
+use baton_spec::service::{Readiness, ReadinessProbe};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -37,11 +37,13 @@ pub async fn probe(
 ) -> Result<(), ProbeFailure> {
     let asked = async {
         match &ready.probe {
-            Probe::Http(address) => http::ask(address, &ready.question, user, secrets).await,
-            Probe::Grpc(target) => grpc::ask(target, secrets).await,
-            Probe::Tcp(address) => connect(address).await.map(drop),
-            Probe::Command(command) => Ok(run(command, tree, user, secrets).await?),
-            Probe::Nothing(()) => Ok(()),
+            ReadinessProbe::Http(address) => {
+                http::ask(address, &ready.question, user, secrets).await
+            }
+            ReadinessProbe::Grpc(target) => grpc::ask(target, secrets).await,
+            ReadinessProbe::Tcp(address) => connect(address).await.map(drop),
+            ReadinessProbe::Command(command) => Ok(run(command, tree, user, secrets).await?),
+            ReadinessProbe::Nothing(()) => Ok(()),
         }
     };
     let within = ready.timeout;
@@ -92,14 +94,14 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    async fn probe(what: &Probe, tree: &Path, timeout: Duration) -> Result<(), String> {
-        let ready = Readiness { timeout, ..Readiness::by(what.clone()) };
+    async fn probe(what: &ReadinessProbe, tree: &Path, timeout: Duration) -> Result<(), String> {
+        let ready = Readiness { timeout, ..Readiness::with_probe(what.clone()) };
         super::probe(&ready, tree, None, &Secrets::default())
             .await
             .map_err(|failure| failure.to_string())
     }
 
-    async fn asked(question: Probe) -> Result<(), String> {
+    async fn asked(question: ReadinessProbe) -> Result<(), String> {
         probe(&question, Path::new("/"), 5 * SECOND).await
     }
 
@@ -121,7 +123,7 @@ mod tests {
     }
 
     async fn asked_http(answer: &'static str) -> Result<(), String> {
-        asked(Probe::Http(format!("http://{}/health?full=1", server(answer).await))).await
+        asked(ReadinessProbe::Http(format!("http://{}/health?full=1", server(answer).await))).await
     }
 
     #[tokio::test]
@@ -130,7 +132,7 @@ mod tests {
             server("HTTP/1.1 503 Ill\r\ncontent-length: 22\r\n\r\ndb: connection refused").await;
         let ready = Readiness {
             timeout: 5 * SECOND,
-            ..Readiness::by(Probe::Http(format!("http://{address}/health?full=1")))
+            ..Readiness::with_probe(ReadinessProbe::Http(format!("http://{address}/health?full=1")))
         };
         let answer = super::probe(&ready, Path::new("/"), None, &Secrets::default()).await;
         assert_eq!(
@@ -165,7 +167,11 @@ mod tests {
                 let answer = format!("HTTP/1.1 302 Found\r\nlocation: {location}\r\n\r\n");
                 stream.write_all(answer.as_bytes()).await.unwrap();
             });
-            assert_eq!(asked(Probe::Http(address)).await.is_ok(), is_good, "{path} to {location}");
+            assert_eq!(
+                asked(ReadinessProbe::Http(address)).await.is_ok(),
+                is_good,
+                "{path} to {location}"
+            );
         }
     }
 
@@ -184,7 +190,7 @@ mod tests {
                 let _ = stream.write_all(format!("HTTP/1.1 {status} \r\n\r\n").as_bytes()).await;
             }
         });
-        let mut ready = Readiness::by(Probe::Http("http://localhost/".to_owned()));
+        let mut ready = Readiness::with_probe(ReadinessProbe::Http("http://localhost/".to_owned()));
         ready.question.socket = Some(path.display().to_string());
         ready.question.statuses = vec![401];
         let ask = async |ready: &Readiness, user| {
@@ -202,7 +208,8 @@ mod tests {
     #[tokio::test]
     async fn a_port_that_is_no_number_does_not_become_80() {
         for port in ["$port", "80000", ""] {
-            let why = asked(Probe::Http(format!("http://127.0.0.1:{port}/"))).await.unwrap_err();
+            let why =
+                asked(ReadinessProbe::Http(format!("http://127.0.0.1:{port}/"))).await.unwrap_err();
             assert!(why.contains("is not a number from 1 to 65535"), "{why}");
         }
     }
@@ -211,10 +218,13 @@ mod tests {
     async fn nobody_there_is_said_in_so_many_words() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        assert_eq!(asked(Probe::Tcp(address.clone())).await, Ok(()));
+        assert_eq!(asked(ReadinessProbe::Tcp(address.clone())).await, Ok(()));
         drop(listener);
-        assert_eq!(asked(Probe::Tcp(address.clone())).await, Err("connection refused".into()));
-        let refused = asked(Probe::Http(format!("http://{address}/"))).await;
+        assert_eq!(
+            asked(ReadinessProbe::Tcp(address.clone())).await,
+            Err("connection refused".into())
+        );
+        let refused = asked(ReadinessProbe::Http(format!("http://{address}/"))).await;
         assert_eq!(refused, Err("connection refused".into()));
     }
 
@@ -223,12 +233,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}/", listener.local_addr().unwrap());
         let within = Duration::from_millis(100);
-        let answer = probe(&Probe::Http(address), Path::new("/"), within).await;
+        let answer = probe(&ReadinessProbe::Http(address), Path::new("/"), within).await;
         assert_eq!(answer, Err("no answer in 100ms".into()));
     }
 
-    fn shell(script: &str) -> Probe {
-        Probe::Command(vec!["sh".into(), "-c".into(), script.into()])
+    fn shell(script: &str) -> ReadinessProbe {
+        ReadinessProbe::Command(vec!["sh".into(), "-c".into(), script.into()])
     }
 
     #[tokio::test]
@@ -243,7 +253,7 @@ mod tests {
             asked(shell("seq 1 9; exit 1")).await,
             Err("exit code 1: 5 | 6 | 7 | 8 | 9".into())
         );
-        let missing = asked(Probe::Command(vec!["/no/such".into()])).await.unwrap_err();
+        let missing = asked(ReadinessProbe::Command(vec!["/no/such".into()])).await.unwrap_err();
         assert!(missing.starts_with("/no/such: No such file"), "{missing}");
     }
 

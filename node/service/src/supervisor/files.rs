@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use baton_base::id::ReleaseId;
 use baton_rollout::agent::service::WorkerState;
-use baton_rollout::fleet::once::Seat;
-use baton_spec::service::Run;
+use baton_rollout::cluster::singleton_lease::SingletonLease;
+use baton_spec::service::ProcessSpec;
 use tokio::process::Command;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
@@ -151,7 +151,7 @@ impl<S: Supervisor> FilesSupervisor<S> {
 
     /// Ends the process of an earlier release for good.
     async fn end_process(&mut self) -> Result<(), String> {
-        self.processes.retire(&Run::by_unit()).await;
+        self.processes.retire(&ProcessSpec::for_custom_unit()).await;
         let unit = &self.launcher.config.unit;
         match self.launcher.kind.start() {
             kind::Start::WrittenUnit => {
@@ -208,14 +208,14 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
     }
 
     /// Leaves files in their place, because the next ones replace them in one step.
-    async fn stop(&mut self, run: &Run) -> String {
+    async fn stop(&mut self, run: &ProcessSpec) -> String {
         match self.shown {
             Some(_) => "replaced".to_owned(),
             None => self.processes.stop(run).await,
         }
     }
 
-    async fn retire(&mut self, run: &Run) {
+    async fn retire(&mut self, run: &ProcessSpec) {
         self.processes.retire(run).await;
     }
 
@@ -223,7 +223,7 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
         &mut self,
         launch: &Launch,
         is_in_use: bool,
-        seat: Option<Seat>,
+        seat: Option<SingletonLease>,
     ) -> WorkerState {
         // `baton unadopt` stops them for good.
         if self.shown.is_some() && Leaving::has_begun(&self.dir) {
@@ -251,7 +251,7 @@ impl<S: Supervisor> Supervisor for FilesSupervisor<S> {
         self.shown.as_ref().map_or_else(|| self.processes.process_user(), |it| it.user.clone())
     }
 
-    async fn shut_down(&mut self, run: &Run) {
+    async fn shut_down(&mut self, run: &ProcessSpec) {
         self.processes.shut_down(run).await;
     }
 

@@ -11,8 +11,8 @@ pub mod unit;
 
 use baton_base::id::ReleaseId;
 use baton_rollout::agent::service::WorkerState;
-use baton_rollout::fleet::once::Seat;
-use baton_spec::service::Run;
+use baton_rollout::cluster::singleton_lease::SingletonLease;
+use baton_spec::service::ProcessSpec;
 
 use super::launch::{Audience, Launch};
 use super::settings::SettingsFiles;
@@ -56,10 +56,10 @@ pub trait Supervisor: Send + Sync + 'static {
 
     /// Makes way for the next start, and returns how the process ended. A supervisor that can replace a process in one
     /// step leaves it running until then.
-    fn stop(&mut self, run: &Run) -> impl Future<Output = String> + Send;
+    fn stop(&mut self, run: &ProcessSpec) -> impl Future<Output = String> + Send;
 
     /// Stops the process for good. Nothing starts it again, not even a boot.
-    fn retire(&mut self, run: &Run) -> impl Future<Output = ()> + Send;
+    fn retire(&mut self, run: &ProcessSpec) -> impl Future<Output = ()> + Send;
 
     /// Returns the state of the workers of a release. If its instance `is_in_use`, this first replaces
     /// the workers of another release. Those with `once` start and count only with the `seat`.
@@ -67,7 +67,7 @@ pub trait Supervisor: Send + Sync + 'static {
         &mut self,
         launch: &Launch,
         is_in_use: bool,
-        seat: Option<Seat>,
+        seat: Option<SingletonLease>,
     ) -> impl Future<Output = WorkerState> + Send;
 
     /// Has the workers restarted when they are next tended, even if they run the same release.
@@ -84,7 +84,7 @@ pub trait Supervisor: Send + Sync + 'static {
     fn process_user(&self) -> Result<Option<ProcessUser>, String>;
 
     /// Stops the service because the machine shuts down, unless the supervisor does so by itself.
-    fn shut_down(&mut self, run: &Run) -> impl Future<Output = ()> + Send;
+    fn shut_down(&mut self, run: &ProcessSpec) -> impl Future<Output = ()> + Send;
 
     /// Waits for the next change that nobody here has asked for. Can be canceled at any time without loss.
     fn change(&mut self) -> impl Future<Output = ProcessState> + Send;

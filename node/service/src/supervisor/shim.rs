@@ -6,8 +6,8 @@ use baton_base::id::{GroupName, ReleaseId};
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text;
 use baton_rollout::agent::service::WorkerState;
-use baton_rollout::fleet::once::Seat;
-use baton_spec::service::Run;
+use baton_rollout::cluster::singleton_lease::SingletonLease;
+use baton_spec::service::ProcessSpec;
 use tokio::sync::mpsc;
 
 use super::shim_workers::ShimWorkers;
@@ -118,7 +118,7 @@ impl Supervisor for ShimSupervisor {
         Ok(())
     }
 
-    async fn stop(&mut self, run: &Run) -> String {
+    async fn stop(&mut self, run: &ProcessSpec) -> String {
         let mut attempts = Attempts::new(&self.group, "stopping the service");
         let exited = loop {
             match self.handle.stop(run.signal(), run.stop_timeout).await {
@@ -131,7 +131,7 @@ impl Supervisor for ShimSupervisor {
         exited.map_or_else(|| "stopped".to_owned(), |it| in_words(&it, &self.secrets))
     }
 
-    async fn retire(&mut self, run: &Run) {
+    async fn retire(&mut self, run: &ProcessSpec) {
         self.stop(run).await;
     }
 
@@ -139,7 +139,7 @@ impl Supervisor for ShimSupervisor {
         &mut self,
         launch: &Launch,
         is_in_use: bool,
-        seat: Option<Seat>,
+        seat: Option<SingletonLease>,
     ) -> WorkerState {
         match is_in_use {
             true => self
@@ -168,7 +168,7 @@ impl Supervisor for ShimSupervisor {
         Ok(None)
     }
 
-    async fn shut_down(&mut self, run: &Run) {
+    async fn shut_down(&mut self, run: &ProcessSpec) {
         if let Err(error) = self.handle.stop(run.signal(), run.stop_timeout).await {
             tracing::error!(group = %self.group, %error, "stopping the service");
         }

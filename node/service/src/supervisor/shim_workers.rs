@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use baton_base::id::GroupName;
 use baton_host::store::write_atomically;
 use baton_rollout::agent::service::WorkerState;
-use baton_rollout::agent::worker_orders::WorkerOrder;
-use baton_spec::service::Run;
+use baton_rollout::agent::worker_limits::WorkerLimits;
+use baton_spec::service::ProcessSpec;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::shim::in_words;
@@ -41,10 +41,11 @@ pub(crate) async fn stop_forbidden(
     run_dir: &Path,
     group: &GroupName,
     program: &ShimProgram,
-    order: WorkerOrder,
+    order: WorkerLimits,
 ) -> Result<(), String> {
     let stops = directories(run_dir, group).into_iter().map(|dir| async move {
-        let (stored, usual) = (std::fs::read(dir.join(MANNER)).unwrap_or_default(), Run::by_unit());
+        let (stored, usual) =
+            (std::fs::read(dir.join(MANNER)).unwrap_or_default(), ProcessSpec::for_custom_unit());
         let manner = serde_json::from_slice(&stored).unwrap_or(Manner {
             is_once: false,
             signal: usual.signal(),
@@ -71,7 +72,7 @@ pub(crate) struct ShimWorkers {
     /// Whether they need a restart even if they run the same release.
     is_due: bool,
     /// Settings of those that were seen running, by their directories.
-    running: BTreeMap<PathBuf, Run>,
+    running: BTreeMap<PathBuf, ProcessSpec>,
     /// Stops that are under way. A worker may take minutes to finish its job.
     stops: Vec<AbortOnDropHandle<()>>,
 }
@@ -195,7 +196,7 @@ impl ShimWorkers {
     }
 
     fn stop(&mut self, dir: PathBuf) -> impl Future<Output = ()> + use<> {
-        let run = self.running.remove(&dir).unwrap_or_else(Run::by_unit);
+        let run = self.running.remove(&dir).unwrap_or_else(ProcessSpec::for_custom_unit);
         let (handle, group) = (ServiceHandle::new(dir, self.program.clone()), self.group.clone());
         async move {
             if let Err(error) = handle.stop(run.signal(), run.stop_timeout).await {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use baton_base::id::GroupName;
-use baton_spec::service::Run;
+use baton_spec::service::ProcessSpec;
 
 use super::environment;
 use super::unit_file::{Program, frame};
@@ -130,7 +130,12 @@ fn removal_within(container: &Container, time: Duration) -> String {
 }
 
 /// Returns the value of `ExecStart`.
-pub fn command(unit: &UnitConfig, container: &Container, run: &Run, variables: &Path) -> String {
+pub fn command(
+    unit: &UnitConfig,
+    container: &Container,
+    run: &ProcessSpec,
+    variables: &Path,
+) -> String {
     line(
         [
             options(unit, container, run, variables),
@@ -145,7 +150,7 @@ pub fn command(unit: &UnitConfig, container: &Container, run: &Run, variables: &
 pub fn options(
     unit: &UnitConfig,
     container: &Container,
-    run: &Run,
+    run: &ProcessSpec,
     variables: &Path,
 ) -> Vec<String> {
     let (given, mut words) = (&unit.environment, container.options(run));

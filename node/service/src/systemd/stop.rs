@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use baton_spec::service::Run;
+use baton_spec::service::ProcessSpec;
 
 use baton_api::systemctl::quoted;
 
@@ -26,7 +26,7 @@ pub struct Stop {
 
 impl Stop {
     /// Returns the settings of a release's process.
-    pub fn of(run: &Run) -> Self {
+    pub fn of(run: &ProcessSpec) -> Self {
         // To systemd, a timeout of 0 means that there is none.
         let timeout_ms = run.stop_timeout.max(Duration::from_millis(1)).as_millis();
         Self { signal: run.signal(), timeout_ms }

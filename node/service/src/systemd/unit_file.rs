@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
-use baton_spec::service::Run;
+use baton_spec::service::ProcessSpec;
 
 use super::environment::Exports;
 use super::stop::Stop;
@@ -34,7 +34,7 @@ pub struct Program<'a> {
     /// Further place at which the release appears, with its paths of `persist` and `writable`.
     pub former_directory: Option<&'a Path>,
     /// How the release is started and stopped.
-    pub run: &'a Run,
+    pub run: &'a ProcessSpec,
     /// User that it runs as.
     pub user: &'a str,
     /// Home directory, instead of the one that the system has for that user.
@@ -52,7 +52,7 @@ const PREFIXES: [char; 6] = ['@', '-', ':', '+', '!', '|'];
 ///
 /// # Errors
 /// The reason, for people.
-pub fn check(unit: &UnitConfig, run: &Run) -> Result<(), String> {
+pub fn check(unit: &UnitConfig, run: &ProcessSpec) -> Result<(), String> {
     let program = run.command.first().map(String::as_str).unwrap_or_default();
     if program.starts_with(PREFIXES) {
         return Err(format!(
@@ -68,7 +68,7 @@ pub fn check(unit: &UnitConfig, run: &Run) -> Result<(), String> {
 }
 
 /// Returns a variable of the release that loads code into every program of its unit, also into one that runs as root.
-fn loader(run: &Run) -> Option<&String> {
+fn loader(run: &ProcessSpec) -> Option<&String> {
     run.env.keys().find(|name| is_loader(name))
 }
 
@@ -280,11 +280,12 @@ mod tests {
     #[test]
     fn the_unit_hides_the_daemons_files_and_shows_those_of_the_release() {
         let unit = UnitConfig::adopted("baton-web.service", "/srv/shop", &["uploads".to_owned()]);
-        let run = Run { command: vec!["./server".to_owned()], ..Run::by_unit() };
+        let run =
+            ProcessSpec { command: vec!["./server".to_owned()], ..ProcessSpec::for_custom_unit() };
         let program = Program {
             title: "shop v1".to_owned(),
             tree: Path::new("/var/lib/baton/releases/shop/ab/tree"),
-            run: &Run { stop_timeout: Duration::from_millis(1500), ..run },
+            run: &ProcessSpec { stop_timeout: Duration::from_millis(1500), ..run },
             writable: String::new(),
             carried: String::new(),
             former_directory: None,
@@ -304,10 +305,10 @@ mod tests {
     #[test]
     fn a_release_gets_no_rights_of_root() {
         let mut unit = UnitConfig::adopted("baton-web.service", "/srv/shop", &[]).unwrap();
-        let run = |program: &str, variable: &str| Run {
+        let run = |program: &str, variable: &str| ProcessSpec {
             command: vec![program.to_owned()],
             env: [(variable.to_owned(), "x".to_owned())].into(),
-            ..Run::by_unit()
+            ..ProcessSpec::for_custom_unit()
         };
         assert!(check(&unit, &run("+sh", "A")).unwrap_err().contains("./+sh"));
         check(&unit, &run("sh", "LD_PRELOAD")).unwrap();

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_rollout::fleet::settings::revision::check_name;
+use baton_rollout::cluster::settings::revision::check_name;
 
 use super::entries::{entries, without_export};
 

@@ -1,11 +1,11 @@
 //! Files that a page names, and that a browser fetches to show it.
 
-use baton_rollout::agent::visit::Kind;
+use baton_rollout::agent::visit::ResourceKind;
 use html5gum::{DefaultEmitter, Token, Tokenizer};
 use url::Url;
 
 /// Returns the styles, scripts and images of the page at `address`, in their order. The text may be cut short.
-pub(super) fn files(page: &[u8], address: &Url) -> impl Iterator<Item = (Kind, Url)> {
+pub(super) fn files(page: &[u8], address: &Url) -> impl Iterator<Item = (ResourceKind, Url)> {
     let mut emitter = DefaultEmitter::default();
     // Otherwise tags in the text of a script would count.
     emitter.naively_switch_states(true);
@@ -33,9 +33,9 @@ pub(super) fn files(page: &[u8], address: &Url) -> impl Iterator<Item = (Kind, U
                 base = base.join(&value("href")?).ok()?;
                 return None;
             }
-            b"link" if is_style() => (Kind::Style, "href"),
-            b"script" => (Kind::Script, "src"),
-            b"img" => (Kind::Image, "src"),
+            b"link" if is_style() => (ResourceKind::Style, "href"),
+            b"script" => (ResourceKind::Script, "src"),
+            b"img" => (ResourceKind::Image, "src"),
             _ => return None,
         };
         Some((kind, base.join(&value(attribute)?).ok()?))

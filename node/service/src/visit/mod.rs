@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use baton_base::limits::PAGE_BYTES_MAX;
 use baton_base::text;
-use baton_rollout::agent::visit::{Answer, Kind, Site, Stop};
-use baton_spec::question::HttpQuestion;
+use baton_rollout::agent::visit::{BalancerSite, ResourceKind, VisitResponse, VisitedResource};
+use baton_spec::http_probe::HttpProbeOptions;
 use futures::StreamExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -47,9 +47,9 @@ pub struct Visitor {
     /// Host and port to connect to.
     pub authority: String,
     /// Way there, and headers. Only `host` and `x-forwarded-proto` are sent.
-    pub question: HttpQuestion,
+    pub question: HttpProbeOptions,
     /// Site whose balancer the visitor stands in for, if it asks an instance.
-    pub site: Option<Site>,
+    pub site: Option<BalancerSite>,
     /// User whose unix socket may be used.
     pub user: Option<ProcessUser>,
     /// Time limit for an answer, with its redirects. The files get twice as much together, and later ones are left out.
@@ -59,7 +59,7 @@ pub struct Visitor {
 /// End of the requests for one path.
 pub struct Fetched {
     /// Result.
-    pub stop: Stop,
+    pub stop: VisitedResource,
     /// Address and beginning of a page of HTML.
     html: Option<(Url, Vec<u8>)>,
     cookies: Cookies,
@@ -67,26 +67,29 @@ pub struct Fetched {
 
 impl Visitor {
     /// Asks for the pages one after the other, and then for their files. A page without an answer ends the visit.
-    pub async fn visit(&self, pages: &[String]) -> Vec<Stop> {
+    pub async fn visit(&self, pages: &[String]) -> Vec<VisitedResource> {
         let mut fetched = Vec::<Fetched>::new();
         for path in pages {
-            if fetched.last().is_some_and(|last| matches!(last.stop.answer, Answer::Silence(_))) {
+            if fetched
+                .last()
+                .is_some_and(|last| matches!(last.stop.answer, VisitResponse::Silence(_)))
+            {
                 break;
             }
-            fetched.push(self.open(Kind::Page, path).await);
+            fetched.push(self.open(ResourceKind::Page, path).await);
         }
         self.with_files(fetched).await
     }
 
     /// Asks for one path, as a new visitor.
-    pub async fn open(&self, kind: Kind, path: &str) -> Fetched {
+    pub async fn open(&self, kind: ResourceKind, path: &str) -> Fetched {
         let cookies = Cookies::default();
         match self.address_of(path) {
             Ok(url) => self.fetch(kind, path.to_owned(), url, cookies).await,
             Err(error) => {
-                let answer = Answer::Silence(format!("the name of the site: {error}"));
+                let answer = VisitResponse::Silence(format!("the name of the site: {error}"));
                 Fetched {
-                    stop: Stop {
+                    stop: VisitedResource {
                         path: path.to_owned(),
                         kind,
                         answer,
@@ -101,18 +104,19 @@ impl Visitor {
     }
 
     /// Asks for the files of pages, and returns both.
-    pub async fn with_files(&self, pages: Vec<Fetched>) -> Vec<Stop> {
-        let (mut stops, mut files) = (Vec::new(), Vec::<(Kind, Url, Cookies)>::new());
+    pub async fn with_files(&self, pages: Vec<Fetched>) -> Vec<VisitedResource> {
+        let (mut stops, mut files) = (Vec::new(), Vec::<(ResourceKind, Url, Cookies)>::new());
         for Fetched { stop, html, cookies } in pages {
-            let is_silent = matches!(stop.answer, Answer::Silence(_));
+            let is_silent = matches!(stop.answer, VisitResponse::Silence(_));
             stops.push(stop);
             if is_silent {
                 return stops;
             }
             for (kind, url) in html.iter().flat_map(|(at, page)| html::files(page, at)) {
-                let most = if kind == Kind::Image { IMAGES_MAX } else { FILES_MAX };
-                let alike =
-                    files.iter().filter(|it| (it.0 == Kind::Image) == (kind == Kind::Image));
+                let most = if kind == ResourceKind::Image { IMAGES_MAX } else { FILES_MAX };
+                let alike = files
+                    .iter()
+                    .filter(|it| (it.0 == ResourceKind::Image) == (kind == ResourceKind::Image));
                 if alike.count() < most
                     && self.is_own(&url)
                     && url.path().len() <= PAGE_BYTES_MAX
@@ -148,16 +152,23 @@ impl Visitor {
             && (is_of_site || url.authority() == self.authority)
     }
 
-    async fn fetch(&self, kind: Kind, path: String, mut url: Url, mut cookies: Cookies) -> Fetched {
+    async fn fetch(
+        &self,
+        kind: ResourceKind,
+        path: String,
+        mut url: Url,
+        mut cookies: Cookies,
+    ) -> Fetched {
         let (until, mut asked, mut html) = (Instant::now() + self.within, Vec::new(), None);
         let (mut has_validator, mut led_to) = (false, None);
         let answer = loop {
-            let (response, _connection) =
-                match timeout_at(until, self.send(kind, &url, &cookies)).await {
-                    Ok(Ok(answered)) => answered,
-                    Ok(Err(why)) => break Answer::Silence(why),
-                    Err(_) => break Answer::Silence(format!("not within {:?}", self.within)),
-                };
+            let (response, _connection) = match timeout_at(until, self.send(kind, &url, &cookies))
+                .await
+            {
+                Ok(Ok(answered)) => answered,
+                Ok(Err(why)) => break VisitResponse::Silence(why),
+                Err(_) => break VisitResponse::Silence(format!("not within {:?}", self.within)),
+            };
             asked.push((target(&url).to_owned(), cookies.clone()));
             let (head, body) = response.into_parts();
             let header =
@@ -177,11 +188,14 @@ impl Visitor {
                 // A file is read too, because some services log an error if their client leaves early.
                 let bytes = beginning(body).await;
                 let is_page = is_html && head.status.is_success();
-                if is_page && kind != Kind::Page && bytes.trim_ascii_start().starts_with(b"<") {
-                    break Answer::Page;
+                if is_page
+                    && kind != ResourceKind::Page
+                    && bytes.trim_ascii_start().starts_with(b"<")
+                {
+                    break VisitResponse::Page;
                 }
                 html = is_page.then_some((url, bytes));
-                break Answer::Status(head.status.as_u16());
+                break VisitResponse::Status(head.status.as_u16());
             };
             let is_again =
                 asked.iter().any(|(path, sent)| path == target(&next) && *sent == cookies)
@@ -196,19 +210,23 @@ impl Visitor {
                 && ((is_again && !is_exact) || url.scheme() == "http");
             if is_upgrade {
                 led_to.take_if(|_| url.scheme() == "https");
-                break Answer::Status(head.status.as_u16());
+                break VisitResponse::Status(head.status.as_u16());
             }
             if is_again {
-                break Answer::Loop;
+                break VisitResponse::Loop;
             }
             url = next;
         };
-        Fetched { stop: Stop { path, kind, answer, led_to, has_validator }, html, cookies }
+        Fetched {
+            stop: VisitedResource { path, kind, answer, led_to, has_validator },
+            html,
+            cookies,
+        }
     }
 
     async fn send(
         &self,
-        kind: Kind,
+        kind: ResourceKind,
         url: &Url,
         cookies: &Cookies,
     ) -> Result<http::Answered, String> {
@@ -227,7 +245,7 @@ impl Visitor {
             }
         }
         question.headers.extend(cookies.header().map(|value| ("cookie".to_owned(), value)));
-        let accept = if kind == Kind::Page { "text/html,*/*;q=0.8" } else { "*/*" };
+        let accept = if kind == ResourceKind::Page { "text/html,*/*;q=0.8" } else { "*/*" };
         let own = [("user-agent", AGENT), ("accept", accept)];
         question.headers.extend(own.map(|(name, value)| (name.to_owned(), value.to_owned())));
         let scheme = if question.has_tls { "https" } else { "http" };

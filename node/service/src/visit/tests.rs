@@ -37,7 +37,7 @@ async fn visit(answer: fn(&str) -> String) -> (Vec<String>, Vec<String>) {
     });
     let headers = [("host", "shop.example"), ("cookie", "admin=1")];
     let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    let question = HttpQuestion { headers, ..HttpQuestion::default() };
+    let question = HttpProbeOptions { headers, ..HttpProbeOptions::default() };
     let visitor =
         Visitor { authority, question, site: None, user: None, within: Duration::from_secs(60) };
     let stops = visitor.visit(&["/".to_owned()]).await;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use baton_base::collect::CollectTree as _;
 use baton_files::saved;
-use baton_spec::site::{ANY_DIRECTORY, CLOSED_MAX, check_closed, closes};
+use baton_spec::site::{ANY_DIRECTORY, CLOSED_MAX, blocks, check_closed};
 
 pub use parser::Line;
 use parser::{Action, Htaccess, Rewrite};
@@ -93,11 +93,11 @@ pub fn review(directory: &Path, root: &str, files: &[PathBuf]) -> Review {
     let is_served = |directory: &Path| {
         directory.starts_with(root)
             && !closed.iter().any(|entry| {
-                directory.parent().is_some_and(|parent| closes(entry, &parent.to_string_lossy()))
+                directory.parent().is_some_and(|parent| blocks(entry, &parent.to_string_lossy()))
             })
     };
     for (directory, file) in site.files.iter().filter(|(directory, _)| is_served(directory)) {
-        let is_closed = closed.iter().any(|entry| closes(entry, &directory.to_string_lossy()));
+        let is_closed = closed.iter().any(|entry| blocks(entry, &directory.to_string_lossy()));
         let found = coverage.gaps(&site, directory, file).into_iter();
         let found = found.filter(|(reason, _)| !is_closed || *reason == Reason::Restriction);
         gaps.extend(found.map(|(reason, line)| Gap {
@@ -195,7 +195,7 @@ impl<'a> Coverage<'a> {
             let whole =
                 path.ancestors().skip(1).take_while(|directory| !open.contains(directory)).last();
             if whole.is_none()
-                && patterns.iter().any(|pattern| closes(pattern, &path.to_string_lossy()))
+                && patterns.iter().any(|pattern| blocks(pattern, &path.to_string_lossy()))
             {
                 continue;
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use baton_base::text::shorten;
-use baton_spec::site::{ANY_DIRECTORY, CLOSED_MAX, closes};
+use baton_spec::site::{ANY_DIRECTORY, CLOSED_MAX, blocks};
 
 use super::knowledge::Kind;
 use super::proposal::{Proposal, matcher};
@@ -40,11 +40,11 @@ impl Proposal {
             .or_else(|| ["public", "webroot", "web"].into_iter().find(has_index));
         let htaccess::Review { closed: mut denied, mut gaps } =
             htaccess::review(directory, root.unwrap_or_default(), &files);
-        let is_closed = |path: &str| all.closed.iter().any(|entry| closes(entry, path));
+        let is_closed = |path: &str| all.closed.iter().any(|entry| blocks(entry, path));
         // Beside the root, only what the top of the project closes is worth a line: it holds again after a rollback to a wider root.
         denied.retain(|path| {
             root.is_none_or(|root| {
-                !closes(path, root)
+                !blocks(path, root)
                     && (path.starts_with(&format!("{root}/"))
                         || path.starts_with(ANY_DIRECTORY)
                         || !path.contains('/') && all.root.is_some())

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use baton_base::collect::CollectTree as _;
-use baton_spec::runtime::Tool;
+use baton_spec::runtime::RuntimeTool;
 use serde::Deserialize;
 
 /// Files with entries, in the order in which they are tried. Most projects have a `package.json` for their assets.
@@ -54,7 +54,7 @@ pub(super) struct Rule {
     pub vague: bool,
 
     /// Tools of `[runtime]`, whose versions the project declares, and packages of the system for each server and for the build.
-    pub runtime: Vec<Tool>,
+    pub runtime: Vec<RuntimeTool>,
     pub packages: Vec<String>,
     pub build_packages: Vec<String>,
     /// Debian's packages with programs of the build, which a server may also have from elsewhere.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use baton_spec::runtime::Tool;
+use baton_spec::runtime::RuntimeTool;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
 
@@ -32,7 +32,7 @@ pub struct Proposal {
     /// Build of the image, for a Dockerfile.
     pub(super) image: Option<Build>,
     /// Version of each tool.
-    pub(super) versions: BTreeMap<Tool, String>,
+    pub(super) versions: BTreeMap<RuntimeTool, String>,
     /// Way to the top of the workspace, for a member.
     pub(super) root: Option<String>,
     /// Things that the project declares, and that the file does not use.

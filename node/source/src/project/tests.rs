@@ -3,7 +3,7 @@ mod declared;
 mod runtimes;
 mod setups;
 
-use baton_spec::service::{Probe, ServiceFile, parse};
+use baton_spec::service::{ReadinessProbe, ServiceFile, parse};
 
 use super::knowledge::{Condition, Rule};
 use super::*;
@@ -316,8 +316,8 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
         };
         let (spec, text) = (file.spec.unwrap(), proposal.text());
         let probe = match path {
-            "" => Probe::Grpc("127.0.0.1:${port}".to_owned()),
-            path => Probe::Http(format!("http://127.0.0.1:${{port}}{path}")),
+            "" => ReadinessProbe::Grpc("127.0.0.1:${port}".to_owned()),
+            path => ReadinessProbe::Http(format!("http://127.0.0.1:${{port}}{path}")),
         };
         assert_eq!((proposal.found().as_str(), &spec.ready.probe), (kind, &probe));
         let words = spec.run.command.join(" ");
@@ -326,7 +326,7 @@ fn each_kind_of_project_gets_a_file_that_starts_and_probes_it() {
             file.build.as_ref().and_then(|it| it.output()).map_or("", |it| it.as_str()),
             output
         );
-        assert!(!spec.needs_own_unit() && !spec.ready.question.accepts(302), "{text}");
+        assert!(!spec.needs_custom_unit() && !spec.ready.question.accepts(302), "{text}");
         assert_eq!(file.exclude.contains(&".env".to_owned()), kind != "Symfony");
     }
 }

@@ -1,7 +1,7 @@
 //! Versions of runtimes, from the places at which a project declares them.
 
 use baton_base::text::shorten;
-use baton_spec::runtime::Tool;
+use baton_spec::runtime::RuntimeTool;
 use serde_json::Value;
 
 use super::files::Project;
@@ -128,9 +128,9 @@ fn version_of(value: &Value) -> Option<String> {
 }
 
 /// Returns the version or the range that a declaration means; `None` for one such as `system` or `pypy3.10`.
-fn meaning(tool: Tool, declared: &str) -> Option<String> {
+fn meaning(tool: RuntimeTool, declared: &str) -> Option<String> {
     let text = declared.to_ascii_lowercase();
-    if let Some(line) = text.strip_prefix("lts").filter(|_| tool == Tool::Node) {
+    if let Some(line) = text.strip_prefix("lts").filter(|_| tool == RuntimeTool::Node) {
         return match line.trim_start_matches(['/', '-']) {
             "" | "*" => Some("*".to_owned()),
             line => {
@@ -146,7 +146,7 @@ fn meaning(tool: Tool, declared: &str) -> Option<String> {
     }
     // Java has the name of its vendor before the number, and called version 8 "1.8".
     let prefix = match tool {
-        Tool::Java => r"(?:[a-z][a-z0-9]*-)*(?:1\.)?".to_owned(),
+        RuntimeTool::Java => r"(?:[a-z][a-z0-9]*-)*(?:1\.)?".to_owned(),
         _ => format!("(?:v|{}-|prefix:)?", tool.name()),
     };
     let found = pattern(&format!(r"\A{prefix}(\d+(?:\.\d+)*)")).ok()?.captures(&text)?;
@@ -154,19 +154,19 @@ fn meaning(tool: Tool, declared: &str) -> Option<String> {
 }
 
 /// Returns what baton knows of a tool: its places, its names for managers and as an image, and the versions for a range, the usual one first.
-fn knowledge(tool: Tool) -> (&'static [Place], &'static str, &'static [&'static str]) {
+fn knowledge(tool: RuntimeTool) -> (&'static [Place], &'static str, &'static [&'static str]) {
     match tool {
-        Tool::Node => (&NODE, "node|nodejs", &["24", "22", "26", "20", "18", "16"]),
-        Tool::Python => {
+        RuntimeTool::Node => (&NODE, "node|nodejs", &["24", "22", "26", "20", "18", "16"]),
+        RuntimeTool::Python => {
             (&PYTHON, "python", &["3.13", "3.12", "3.14", "3.11", "3.10", "3.9", "3.15"])
         }
-        Tool::Ruby => (&RUBY, "ruby", &["3.4", "3.3", "4.0", "3.2", "3.1"]),
-        Tool::Java => (&JAVA, "java|eclipse-temurin|openjdk", &["21"]),
-        Tool::Go => (&GO, "go|golang", &["latest"]),
-        Tool::Pnpm => (&PNPM, "pnpm", &["10", "9", "11", "8"]),
-        Tool::Yarn => (&YARN, "yarn", &["1"]),
-        Tool::Maven => (&[], "maven", &["3"]),
-        Tool::Uv | Tool::Poetry | Tool::Gradle => (&[], "", &["latest"]),
+        RuntimeTool::Ruby => (&RUBY, "ruby", &["3.4", "3.3", "4.0", "3.2", "3.1"]),
+        RuntimeTool::Java => (&JAVA, "java|eclipse-temurin|openjdk", &["21"]),
+        RuntimeTool::Go => (&GO, "go|golang", &["latest"]),
+        RuntimeTool::Pnpm => (&PNPM, "pnpm", &["10", "9", "11", "8"]),
+        RuntimeTool::Yarn => (&YARN, "yarn", &["1"]),
+        RuntimeTool::Maven => (&[], "maven", &["3"]),
+        RuntimeTool::Uv | RuntimeTool::Poetry | RuntimeTool::Gradle => (&[], "", &["latest"]),
     }
 }
 
@@ -214,7 +214,7 @@ pub(super) struct Choice {
 }
 
 /// Chooses the version of a tool. `images` are those of the project's Dockerfiles.
-pub(super) fn of(project: &Project, tool: Tool, images: &[&str]) -> Choice {
+pub(super) fn of(project: &Project, tool: RuntimeTool, images: &[&str]) -> Choice {
     let (places, names, usual) = knowledge(tool);
     let (first, others) = places.split_at(places.len().min(1));
     let (mut found, spellings) = (Vec::new(), Vec::from_iter(names.split_terminator('|')));
@@ -255,7 +255,7 @@ pub(super) fn of(project: &Project, tool: Tool, images: &[&str]) -> Choice {
 }
 
 /// Returns the version for `[runtime]` that follows a version or a range.
-fn within(project: &Project, tool: Tool, declared: &str) -> String {
+fn within(project: &Project, tool: RuntimeTool, declared: &str) -> String {
     let usual = knowledge(tool).2;
     let default = usual.first().copied().unwrap_or("latest");
     let is_one = declared.chars().all(|it| it.is_ascii_digit() || it == '.');
@@ -263,9 +263,9 @@ fn within(project: &Project, tool: Tool, declared: &str) -> String {
     let is_pinned =
         project.read("Gemfile").is_ok_and(|it| it.lines().any(|it| it.starts_with("ruby")));
     let kept = match tool {
-        Tool::Pnpm | Tool::Yarn if is_one => 3,
-        Tool::Ruby if is_one && is_pinned => 3,
-        Tool::Node | Tool::Java | Tool::Pnpm => 1,
+        RuntimeTool::Pnpm | RuntimeTool::Yarn if is_one => 3,
+        RuntimeTool::Ruby if is_one && is_pinned => 3,
+        RuntimeTool::Node | RuntimeTool::Java | RuntimeTool::Pnpm => 1,
         _ => 2,
     };
     let least = numbers(
@@ -286,12 +286,12 @@ fn within(project: &Project, tool: Tool, declared: &str) -> String {
 }
 
 /// Returns the version of a package manager that reads the project's lock file.
-fn of_lock_file(project: &Project, tool: Tool) -> Option<&'static str> {
+fn of_lock_file(project: &Project, tool: RuntimeTool) -> Option<&'static str> {
     let (file, marks): (_, &[_]) = match tool {
-        Tool::Pnpm => {
+        RuntimeTool::Pnpm => {
             ("/pnpm-lock.yaml", &[("lockfileVersion: '6", "8"), ("lockfileVersion: 5", "7")])
         }
-        Tool::Yarn => ("/yarn.lock", &[("__metadata:", "4")]),
+        RuntimeTool::Yarn => ("/yarn.lock", &[("__metadata:", "4")]),
         _ => return None,
     };
     let text = project.read(project.find(file).first()?).ok()?;

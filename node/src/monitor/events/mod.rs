@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use baton_rollout::monitor::event::{Event, EventKind};
+use baton_rollout::monitor::event::{EventKind, MonitorEvent};
 use baton_rollout::monitor::observer::Observer;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch::Sender};
@@ -132,9 +132,9 @@ impl EventLog {
     }
 
     /// Adds events, and the `observer` if that has found them.
-    pub(super) async fn append(&self, observer: Option<Observer>, events: Vec<Event>) {
-        for Event { kind, summary, group, rollout, server, .. } in &events {
-            match kind.is_trouble() {
+    pub(super) async fn append(&self, observer: Option<Observer>, events: Vec<MonitorEvent>) {
+        for MonitorEvent { kind, summary, group, rollout, server, .. } in &events {
+            match kind.needs_attention() {
                 true => tracing::warn!(event = %kind, group, rollout, server, "{summary}"),
                 false => tracing::info!(event = %kind, group, rollout, server, "{summary}"),
             }
@@ -178,13 +178,14 @@ impl EventLog {
 mod tests {
     use baton_base::time::UnixTime;
 
-    use baton_rollout::fleet::Fleet;
+    use baton_rollout::cluster::ClusterState;
 
     use super::*;
 
     async fn append(log: &EventLog, count: usize) {
-        let event = Event::new(EventKind::ServerLost, "", UnixTime(0), String::new());
-        log.append(Some(Observer::new(&Fleet::default(), UnixTime(0))), vec![event; count]).await;
+        let event = MonitorEvent::new(EventKind::ServerLost, "", UnixTime(0), String::new());
+        log.append(Some(Observer::new(&ClusterState::default(), UnixTime(0))), vec![event; count])
+            .await;
     }
 
     #[tokio::test]

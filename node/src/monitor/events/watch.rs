@@ -6,8 +6,8 @@ use std::time::Duration;
 use baton_base::id::NodeId;
 use baton_base::time::Instant;
 use baton_protocol::node::Node;
-use baton_rollout::monitor::event::Event;
-use baton_rollout::monitor::observer::{Observer, Presence, Silence};
+use baton_rollout::monitor::event::MonitorEvent;
+use baton_rollout::monitor::observer::{MemberOutage, MemberReachability, Observer};
 use serde::de::IgnoredAny;
 
 use crate::monitor::Monitor;
@@ -42,18 +42,23 @@ pub(crate) async fn watch(monitor: Monitor, lost_after: Duration) {
 fn observe(
     observer: &mut Option<Observer>,
     this: &Node,
-    presence: Option<&Presence>,
+    presence: Option<&MemberReachability>,
     lost_after: Duration,
-) -> Vec<Event> {
-    let (fleet, now) = (this.fleet(), clock::wall());
+) -> Vec<MonitorEvent> {
+    let (cluster, now) = (this.cluster(), clock::wall());
     // A new node reads the whole log, and what happened before its time is no news.
-    if !fleet.members().contains_key(&this.id()) {
+    if !cluster.members().contains_key(&this.id()) {
         return Vec::new();
     }
-    let observer = observer.get_or_insert_with(|| Observer::new(fleet, now));
-    let mut events = observer.observe_log(fleet, now);
+    let observer = observer.get_or_insert_with(|| Observer::new(cluster, now));
+    let mut events = observer.observe_log(cluster, now);
     if let Some(presence) = presence {
-        events.extend(observer.observe_presence((fleet, this.id()), presence, lost_after, now));
+        events.extend(observer.observe_reachability(
+            (cluster, this.id()),
+            presence,
+            lost_after,
+            now,
+        ));
     }
     events
 }
@@ -67,7 +72,7 @@ struct Inquiry {
 impl Inquiry {
     /// Returns which members answer, if a question is due. Thousands of nodes must not ask in vain, so only voters and nodes
     /// with a listener do.
-    async fn ask(&mut self, monitor: &Monitor, lost_after: Duration) -> Option<Presence> {
+    async fn ask(&mut self, monitor: &Monitor, lost_after: Duration) -> Option<MemberReachability> {
         let now = clock::now();
         if now.since(self.asked_at) < lost_after / QUESTIONS_PER_LOSS {
             return None;
@@ -75,13 +80,13 @@ impl Inquiry {
         self.asked_at = now;
         let look = monitor
             .node
-            .look(|this, now| (this.fleet().votes(this.id()), Question::silent(this, now)));
+            .look(|this, now| (this.cluster().is_voter(this.id()), Question::silent(this, now)));
         let (votes, own) = look.await?;
         if !votes && !monitor.events.has_listener.load(Relaxed) {
             self.answered_at = now;
             return None;
         }
-        let silent: Option<Vec<Silence>> = match own {
+        let silent: Option<Vec<MemberOutage>> = match own {
             None => monitor.node.ask_leader(&Question::Silent).await,
             own => own,
         };
@@ -91,15 +96,18 @@ impl Inquiry {
                 self.answered_at = now;
             }
             let missing = monitor.node.look(|this, _| missing_voters(this)).await?;
-            return Some(Presence::NoLeader { length: now.since(self.answered_at), missing });
+            return Some(MemberReachability::NoLeader {
+                duration: now.since(self.answered_at),
+                missing,
+            });
         };
         self.answered_at = now;
-        Some(Presence::Known(silent))
+        Some(MemberReachability::Known(silent))
     }
 }
 
 fn missing_voters(this: &Node) -> Vec<NodeId> {
-    let voters = this.fleet().voters().voters.values().copied();
+    let voters = this.cluster().voters().voters.values().copied();
     voters
         .filter(|voter| *voter != this.id() && this.connected().all(|node| node != *voter))
         .collect()

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use baton_base::id::GroupName;
 use baton_protocol::node::Node;
-use baton_rollout::agent::balancer::{AgentLink, BalancerReading, BalancerStatus};
-use baton_rollout::agent::listing::List;
-use baton_rollout::agent::remark::{Effect, Remark};
+use baton_rollout::agent::balancer::{AgentCheckState, BalancerReading, BalancerStatus};
+use baton_rollout::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
+use baton_rollout::agent::server_list::ServerList;
 use baton_rollout::slot::{ServerName, Slot};
 
 use baton_api::health::{BalancerFault, BalancerProblem, BalancerRemark};
@@ -58,25 +58,26 @@ pub(super) async fn problems(
 pub(super) fn remarks(node: &Node) -> Vec<BalancerRemark> {
     let all =
         node.agent().remarks().iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
-    let matters = |(name, it): &(&GroupName, &Remark)| {
-        node.fleet().groups().get(*name).is_some_and(|group| it.concerns(group))
+    let matters = |(name, it): &(&GroupName, &BalancerConfigWarning)| {
+        node.cluster().groups().get(*name).is_some_and(|group| it.concerns(group))
     };
-    let view = |(name, it): (&GroupName, &Remark)| BalancerRemark {
+    let view = |(name, it): (&GroupName, &BalancerConfigWarning)| BalancerRemark {
         group: name.to_string(),
         problem: it.problem.clone(),
         fix: it.fix.clone(),
-        may_be_meant: !matches!(it.effect, Effect::Harm | Effect::Unused),
+        may_be_meant: !matches!(it.effect, ConfigImpact::Harm | ConfigImpact::Unused),
     };
     all.filter(matters).map(view).collect()
 }
 
 /// Adds where the list has each agent that is not reached.
-fn add_ports(list: &List, faults: &mut [BalancerFault]) {
+fn add_ports(list: &ServerList, faults: &mut [BalancerFault]) {
     for fault in faults {
         if let BalancerFault::AgentUnreachable { server, address, ports } = fault
             && let Some(entry) = server.parse().ok().and_then(|name| list.get(&name))
         {
-            let of_service = entry.ports.balanced().filter_map(|slot| entry.ports.of(slot));
+            let of_service =
+                entry.ports.balanced_slots().filter_map(|slot| entry.ports.for_slot(slot));
             *ports = entry.ports.agent_check.into_iter().chain(of_service).collect();
             *address = address.or(entry.ip);
         }
@@ -113,18 +114,18 @@ fn faults(
             return Some(BalancerFault::MissingServer { server });
         };
         match (seen.agent, weights.get(name)) {
-            (AgentLink::Missing, _) => Some(BalancerFault::NoAgentCheck { server }),
-            (AgentLink::Unreachable, _) => {
+            (AgentCheckState::Missing, _) => Some(BalancerFault::NoAgentCheck { server }),
+            (AgentCheckState::Unreachable, _) => {
                 (name.slot == Slot::First).then_some(BalancerFault::AgentUnreachable {
                     server,
                     address: None,
                     ports: Vec::new(),
                 })
             }
-            (AgentLink::Works, Some(weight)) if *weight != WEIGHT => {
+            (AgentCheckState::Works, Some(weight)) if *weight != WEIGHT => {
                 Some(BalancerFault::Weight { server, weight: *weight })
             }
-            (AgentLink::Works, _) => None,
+            (AgentCheckState::Works, _) => None,
         }
     };
     members.iter().filter_map(fault).collect()
@@ -132,7 +133,7 @@ fn faults(
 
 #[cfg(test)]
 mod tests {
-    use baton_rollout::agent::balancer::Server;
+    use baton_rollout::agent::balancer::BackendServer;
 
     use super::*;
 
@@ -142,12 +143,12 @@ mod tests {
 
     #[test]
     fn each_member_has_its_first_fault() {
-        let server = |agent| Server { agent, ..Server::up() };
+        let server = |agent| BackendServer { agent, ..BackendServer::up() };
         let seen = BalancerStatus::Seen(BTreeMap::from([
-            (name("web1"), server(AgentLink::Works)),
-            (name("web2"), server(AgentLink::Works)),
-            (name("web3"), server(AgentLink::Missing)),
-            (name("web4"), server(AgentLink::Unreachable)),
+            (name("web1"), server(AgentCheckState::Works)),
+            (name("web2"), server(AgentCheckState::Works)),
+            (name("web3"), server(AgentCheckState::Missing)),
+            (name("web4"), server(AgentCheckState::Unreachable)),
         ]));
         let members = ["web1", "web2", "web3", "web4", "web5"].map(name).into();
         let weights = BTreeMap::from([(name("web1"), 100), (name("web2"), 1), (name("web3"), 1)]);

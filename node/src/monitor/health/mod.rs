@@ -15,8 +15,8 @@ use baton_base::time::Instant;
 use baton_mesh::membership::FULL_MESH_MAX;
 use baton_protocol::node::Node;
 use baton_rollout::agent::balancer::BalancerReading;
-use baton_rollout::agent::report::{Condition, ServiceReport};
-use baton_rollout::fleet::group::{Group, Standing};
+use baton_rollout::agent::report::{ServiceCondition, ServiceReport};
+use baton_rollout::cluster::group::{Group, MemberState};
 use baton_rollout::slot::ServerName;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -62,7 +62,7 @@ pub(crate) fn receive(answer: &[u8]) -> Option<NodeHealth> {
 
 /// Returns the nodes to ask for a self-check. In a large mesh, these are only the neighbors of this node.
 pub(crate) fn nodes_to_ask(node: &Node) -> Vec<(NodeId, String)> {
-    let members = node.fleet().members();
+    let members = node.cluster().members();
     let neighbors = node.connected().chain([node.id()]).collect_set();
     let asked = |id: &NodeId| members.len() <= FULL_MESH_MAX || neighbors.contains(id);
     let asked = members.iter().filter(|(id, _)| asked(id));
@@ -94,48 +94,51 @@ impl SelfCheck {
         board: &Board,
         dials: &Dials,
     ) -> Self {
-        let (fleet, own) = (node.fleet(), node.id());
+        let (cluster, own) = (node.cluster(), node.id());
         // In a large mesh, each node needs the voters, and few others.
         let needed = |id: &NodeId| {
-            *id != own && (fleet.members().len() <= FULL_MESH_MAX || fleet.votes(*id))
+            *id != own && (cluster.members().len() <= FULL_MESH_MAX || cluster.is_voter(*id))
         };
-        let targets = fleet.members().iter().filter(|(id, member)| {
+        let targets = cluster.members().iter().filter(|(id, member)| {
             needed(id)
                 && match dials {
                     Dials::All => true,
                     Dials::Only(names) => names.contains(member.name.as_str()),
                 }
         });
-        let unvisited = fleet.groups().iter().filter(|(_, group)| {
-            let spec = group.stable.and_then(|release| node.agent().library().service(release));
-            spec.is_some_and(|spec| spec.ready.visited("/", true).is_none())
+        let unvisited = cluster.groups().iter().filter(|(_, group)| {
+            let spec =
+                group.stable.and_then(|release| node.agent().release_manager().service(release));
+            spec.is_some_and(|spec| spec.ready.pages_to_visit("/", true).is_none())
         });
         let names = |group: &Group| {
             let members = group
                 .members
                 .iter()
-                .filter(|(id, _)| group.behind().is_none() || **id == node.id())
-                .filter_map(|(id, it)| Some((fleet.members().get(id)?, it.ports)));
+                .filter(|(id, _)| group.external_balancer().is_none() || **id == node.id())
+                .filter_map(|(id, it)| Some((cluster.members().get(id)?, it.ports)));
             members
-                .flat_map(|(member, ports)| ports.balanced().map(|slot| slot.of(&member.name)))
+                .flat_map(|(member, ports)| {
+                    ports.balanced_slots().map(|slot| slot.with_name(&member.name))
+                })
                 .collect_set()
         };
         let adopted = config.groups.iter().filter(|(_, group)| group.unit.is_adopted());
         let backends = &config.balancer.backends;
-        let groups = fleet
+        let groups = cluster
             .groups()
             .iter()
             .filter(|(name, _)| config.balancer.groups().any(|(it, _)| it == *name));
         Self {
             known: NodeHealth {
-                node: fleet
+                node: cluster
                     .members()
                     .get(&own)
                     .map_or_else(|| own.short(), |it| it.name.to_string()),
                 services: services(node, now, config),
                 remarks: balancer::remarks(node),
                 refused_groups: node
-                    .refused_groups()
+                    .group_rejections()
                     .iter()
                     .map(baton_api::with_todays_names)
                     .collect(),
@@ -151,7 +154,7 @@ impl SelfCheck {
             setup: setup::Setup::new(node, config),
             scrub: board.scrub.get().cloned(),
             targets: targets.map(|(_, member)| Target::from(member)).collect(),
-            all_groups: fleet.groups().keys().cloned().collect(),
+            all_groups: cluster.groups().keys().cloned().collect(),
             adopted: adopted.map(|(name, _)| name.clone()).collect(),
             readings: node.agent().report(now).balancers,
             haproxy: HaProxy {
@@ -229,7 +232,7 @@ impl SelfCheck {
 }
 
 fn damaged_releases(node: &Node) -> BTreeMap<String, String> {
-    let library = node.agent().library();
+    let library = node.agent().release_manager();
     let damaged = library.headers().filter_map(|(signed, header)| {
         let damage = library.damage(signed.id()).filter(|_| library.is_damaged(signed.id()))?;
         Some((format!("{} {}", header.service, header.version), damage.to_owned()))
@@ -254,14 +257,16 @@ fn is_running(unit: &str) -> bool {
 
 /// Returns the services of this node that are not ready.
 fn services(node: &Node, now: Instant, config: &Config) -> Vec<ServiceProblem> {
-    let fleet = node.fleet();
+    let cluster = node.cluster();
     let was_ready = |group: &GroupName| {
-        let member = fleet.groups().get(group).and_then(|group| group.members.get(&node.id()));
-        member.is_some_and(|member| member.standing != Standing::New)
+        let member = cluster.groups().get(group).and_then(|group| group.members.get(&node.id()));
+        member.is_some_and(|member| member.standing != MemberState::New)
     };
     let problem = |(group, service): (GroupName, ServiceReport)| {
-        let is_dead = matches!(service.condition, Condition::Dead { .. });
-        let (Condition::Unready { reason } | Condition::Dead { reason }) = service.condition else {
+        let is_dead = matches!(service.condition, ServiceCondition::Dead { .. });
+        let (ServiceCondition::Unready { reason } | ServiceCondition::Dead { reason }) =
+            service.condition
+        else {
             return None;
         };
         let settings =

@@ -11,9 +11,9 @@ use baton_host::config::Config;
 use baton_host::nginx::site_settings::Hop;
 use baton_host::{follower_state, line_files, site};
 use baton_protocol::node::Node;
-use baton_rollout::fleet::document::site::SiteSettings;
-use baton_rollout::fleet::settings::definition::GroupKind;
-use baton_rollout::fleet::settings::lines::{LinePart, Lines};
+use baton_rollout::cluster::document::site::SiteSettings;
+use baton_rollout::cluster::settings::definition::GroupKind;
+use baton_rollout::cluster::settings::snippets::{ConfigSnippets, SnippetTarget};
 
 /// Facts of the log that the comparison needs.
 pub(super) struct Setup {
@@ -26,24 +26,24 @@ struct Wanted {
     kind: Option<GroupKind>,
     needs_certbot: bool,
     /// Lines of the group, if this server can read them.
-    lines: Option<Lines>,
-    parts: BTreeSet<LinePart>,
+    lines: Option<ConfigSnippets>,
+    parts: BTreeSet<SnippetTarget>,
     site: SiteSettings,
     hops: Vec<Hop>,
 }
 
 impl Setup {
     pub(super) fn new(node: &Node, config: &Config) -> Self {
-        let (fleet, own) = (node.fleet(), node.id());
-        let concerned = fleet
+        let (cluster, own) = (node.cluster(), node.id());
+        let concerned = cluster
             .groups()
             .iter()
-            .filter(|(_, group)| group.members.contains_key(&own) || group.names_balancer(own));
+            .filter(|(_, group)| group.members.contains_key(&own) || group.lists_balancer(own));
         let groups = concerned.map(|(name, group)| {
             let definition = group.settings.definition.as_ref();
             let domains = definition
                 .and_then(|definition| definition.domains.as_ref())
-                .filter(|_| group.names_balancer(own));
+                .filter(|_| group.lists_balancer(own));
             let local = config.groups.get(name).and_then(baton_service::effect::kind_of);
             let wanted = Wanted {
                 kind: definition
@@ -52,14 +52,14 @@ impl Setup {
                 needs_certbot: domains.is_some_and(|domains| {
                     !domains.names.is_empty() && !domains.has_own_certificate
                 }),
-                lines: node.lines(name),
-                parts: group.line_parts(own),
+                lines: node.snippets(name),
+                parts: group.snippet_targets(own),
                 site: definition.map(|definition| definition.site.clone()).unwrap_or_default(),
                 hops: definition
                     .map(|definition| {
                         crate::monitor::fit::hops(
                             definition,
-                            (group.members.contains_key(&own), group.names_balancer(own)),
+                            (group.members.contains_key(&own), group.lists_balancer(own)),
                         )
                     })
                     .unwrap_or_default(),
@@ -74,7 +74,7 @@ impl Setup {
         Self {
             groups: groups.collect_map(),
             removed: named
-                .filter(|name| fleet.check_joinable(name, own).is_err())
+                .filter(|name| cluster.check_joinable(name, own).is_err())
                 .cloned()
                 .collect_set(),
         }
@@ -139,7 +139,7 @@ impl Wanted {
             [is_site.then(|| site::nginx_file(group)), is_php.then(|| site::pool_file(group))];
         let lines = self.lines.iter().filter(|lines| !lines.0.is_empty()).flat_map(|lines| {
             [
-                line_files::differing(group, &lines.only(&self.parts)),
+                line_files::differing(group, &lines.for_targets(&self.parts)),
                 line_files::withdrawn(group, lines),
             ]
             .concat()

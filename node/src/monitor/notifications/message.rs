@@ -1,6 +1,6 @@
 //! Event in the form that a destination takes. Parts of the text come from services, so each form escapes them.
 
-use baton_rollout::monitor::event::Event;
+use baton_rollout::monitor::event::MonitorEvent;
 use data_encoding::{BASE64, BASE64_MIME};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -17,7 +17,7 @@ pub(super) struct Message<'a> {
     /// Server that sends the message.
     pub(super) sender: String,
     #[serde(flatten)]
-    pub(super) event: &'a Event,
+    pub(super) event: &'a MonitorEvent,
 }
 
 impl Message<'_> {
@@ -39,7 +39,7 @@ impl Message<'_> {
         let escape = |text: &str| {
             text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('`', "'")
         };
-        let sign = if self.event.kind.is_trouble() { ":warning: " } else { "" };
+        let sign = if self.event.kind.needs_attention() { ":warning: " } else { "" };
         let detail = self.event.detail.as_ref().map(|it| format!("\n```\n{}\n```", escape(it)));
         json!({"text": format!("{sign}{}{}", escape(&self.title()), detail.unwrap_or_default())})
     }
@@ -50,7 +50,7 @@ impl Message<'_> {
             let run = json!({"type": "TextRun", "text": text, "color": color, "weight": weight});
             json!({"type": "RichTextBlock", "inlines": [run]})
         };
-        let color = if self.event.kind.is_trouble() { "attention" } else { "default" };
+        let color = if self.event.kind.needs_attention() { "attention" } else { "default" };
         let lines = self.event.detail.iter().flat_map(|detail| detail.lines());
         let mut body = vec![block(&self.title(), color, "bolder")];
         body.extend(lines.map(|line| block(line, "default", "default")));
@@ -107,8 +107,8 @@ mod tests {
     #[test]
     fn text_of_a_service_neither_alerts_a_channel_nor_adds_a_header() {
         let event =
-            Event::new(EventKind::RolledBack, "r7", UnixTime(0), "x\r\nBcc: a@b".to_owned());
-        let event = Event { detail: Some("``` <!channel>".to_owned()), ..event };
+            MonitorEvent::new(EventKind::RolledBack, "r7", UnixTime(0), "x\r\nBcc: a@b".to_owned());
+        let event = MonitorEvent { detail: Some("``` <!channel>".to_owned()), ..event };
         let message = Message { mesh: "acme".to_owned(), sender: "web1".to_owned(), event: &event };
         let slack = message.json(WebhookFormat::Slack);
         assert_eq!(slack["text"], ":warning: [acme] x  Bcc: a@b\n```\n''' &lt;!channel&gt;\n```");

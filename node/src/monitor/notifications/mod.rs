@@ -17,8 +17,10 @@ use std::time::Duration;
 
 use baton_base::backoff::Backoff;
 use baton_base::collect::CollectTree as _;
-use baton_rollout::monitor::claims::{Claim, NotificationId, SEND_WITHIN, Turn};
-use baton_rollout::monitor::event::{Event, EventKind};
+use baton_rollout::monitor::claims::{
+    ClaimResponse, NotificationClaim, NotificationId, SEND_TIMEOUT,
+};
+use baton_rollout::monitor::event::{EventKind, MonitorEvent};
 use futures::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -111,7 +113,7 @@ impl Notifier {
     pub(crate) async fn try_all(&self, monitor: &Monitor, person: &str) -> Vec<Trial> {
         let now = clock::wall();
         let summary = format!("{person} is testing this destination");
-        let event = Event::new(EventKind::Test, &clock::wall_ms().to_string(), now, summary);
+        let event = MonitorEvent::new(EventKind::Test, &clock::wall_ms().to_string(), now, summary);
         let trial = async |destination: Destination<'_>| {
             let error = self.attempt(monitor, destination, &event).await.err().map(|it| it.why);
             Trial { destination: destination.0.clone(), error }
@@ -164,7 +166,7 @@ impl Notifier {
         &self,
         monitor: &Monitor,
         destination: Destination<'_>,
-        event: &Event,
+        event: &MonitorEvent,
         patience: usize,
     ) -> bool {
         let id = NotificationId::new(&destination.1.channel.identity(), &event.key);
@@ -174,7 +176,7 @@ impl Notifier {
                 let Err(Undelivered { why, kind }) =
                     self.attempt(monitor, destination, event).await
                 else {
-                    monitor.claim(Claim::Sent(id)).await;
+                    monitor.claim(NotificationClaim::Sent(id)).await;
                     return true;
                 };
                 tracing::warn!(
@@ -186,7 +188,7 @@ impl Notifier {
                     // Until the claim runs out, the other nodes keep the pause, too.
                     Kind::Busy(pause) => sleep(pause.min(GIVE_UP_AFTER)).await,
                     // Another node may get through, for example from an address that the destination allows.
-                    _ => _ = monitor.claim(Claim::Failed(id)).await,
+                    _ => _ = monitor.claim(NotificationClaim::Failed(id)).await,
                 }
                 failures += usize::from(kind == Kind::Failed);
                 if kind == Kind::Refused {
@@ -213,20 +215,20 @@ impl Notifier {
         &self,
         monitor: &Monitor,
         (name, config): Destination<'_>,
-        event: &Event,
+        event: &MonitorEvent,
     ) -> Result<(), Undelivered> {
         let message = monitor.node.look(|this, _| {
-            let mesh = this.fleet().mesh().map(|(_, name)| name.to_string()).unwrap_or_default();
-            (mesh, this.fleet().called(this.id()))
+            let mesh = this.cluster().mesh().map(|(_, name)| name.to_string()).unwrap_or_default();
+            (mesh, this.cluster().node_name(this.id()))
         });
         let (mesh, sender) = message.await.ok_or_else(|| "the node is shutting down".to_owned())?;
         let message = Message { mesh, sender, event };
-        let sent = timeout(SEND_WITHIN, send::send(&config.channel, &message)).await;
+        let sent = timeout(SEND_TIMEOUT, send::send(&config.channel, &message)).await;
         let kind = match config.channel {
             Channel::Command(_) => Kind::Failed,
             _ => Kind::Unreachable,
         };
-        let late = |_| Err(Undelivered { why: format!("no answer within {SEND_WITHIN:?}"), kind });
+        let late = |_| Err(Undelivered { why: format!("no answer within {SEND_TIMEOUT:?}"), kind });
         let sent = sent.unwrap_or_else(late);
         if let Some(deliveries) = self.deliveries().get_mut(name) {
             *(if sent.is_ok() { &mut deliveries.sent } else { &mut deliveries.failed }) += 1;
@@ -238,7 +240,7 @@ impl Notifier {
 
 type Destination<'a> = (&'a String, &'a NotificationConfig);
 
-fn tell_dropped(destination: &str, event: &Event, why: &str) {
+fn tell_dropped(destination: &str, event: &MonitorEvent, why: &str) {
     tracing::error!(destination, "dropped a notification, because {why}: {}", event.summary);
 }
 
@@ -246,10 +248,10 @@ fn tell_dropped(destination: &str, event: &Event, why: &str) {
 async fn wait_for_turn(monitor: &Monitor, id: NotificationId, kind: EventKind) -> bool {
     let mut answered_at = Instant::now();
     loop {
-        match monitor.claim(Claim::Wanted(id)).await {
-            Some(Turn::Send) => return true,
-            Some(Turn::Done) => return false,
-            Some(Turn::Wait) => answered_at = Instant::now(),
+        match monitor.claim(NotificationClaim::Wanted(id)).await {
+            Some(ClaimResponse::Send) => return true,
+            Some(ClaimResponse::Done) => return false,
+            Some(ClaimResponse::Wait) => answered_at = Instant::now(),
             None if kind == EventKind::QuorumLost || answered_at.elapsed() >= LEADER_WITHIN => {
                 return true;
             }

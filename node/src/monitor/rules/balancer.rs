@@ -8,7 +8,7 @@ use baton_api::fix::Fix;
 use baton_api::health::{BalancerFault, BalancerProblem};
 use baton_api::view::GroupView;
 use baton_host::config::BalancerKind;
-use baton_rollout::released_text;
+use baton_rollout::legacy_text;
 
 /// Topic of a balancer that cannot be read.
 pub const UNREADABLE: &str = "unreadable";
@@ -61,7 +61,7 @@ pub fn failed_check(group: &GroupView, server: &str, reason: &str) -> Option<Fin
     });
     let finding =
         FindingKind::Balancer.of_server(server, format!("the service is ready, but {reason}"));
-    released_text::fails_check(reason)
+    legacy_text::fails_check(reason)
         .then(|| finding.in_group(&group.name).about("check").fix(Fix::manual(edit)).fixes(writes))
 }
 

@@ -3,7 +3,7 @@
 use baton_api::finding::{Finding, FindingKind};
 use baton_api::fix::Fix;
 use baton_api::view::named;
-use baton_rollout::fleet::settings::newcomers::Lack;
+use baton_rollout::cluster::settings::consistency::Inconsistency;
 
 use super::Observations;
 
@@ -25,20 +25,20 @@ pub fn check(seen: &Observations) -> Vec<Finding> {
 }
 
 /// Returns the problem of a new server that gets no users, once its lack is known.
-pub fn held(group: &str, server: &str, lack: &Lack) -> Option<Finding> {
+pub fn held(group: &str, server: &str, lack: &Inconsistency) -> Option<Finding> {
     let fix = match lack {
-        Lack::Comparison => return None,
-        Lack::Lines => Fix::prepare(group).on(server).hint("to write them"),
-        Lack::Files(place) => Fix::manual(format!(
+        Inconsistency::Comparison => return None,
+        Inconsistency::Lines => Fix::prepare(group).on(server).hint("to write them"),
+        Inconsistency::Files(place) => Fix::manual(format!(
             "move these files to shared storage, and mount it at {place} on each server; {server} then starts by itself"
         )),
-        Lack::Storage(_) => Fix::manual(
+        Inconsistency::Storage(_) => Fix::manual(
             "make that directory and mount the storage; the server then starts by itself",
         ),
     };
     let problem =
-        format!("the new server {server} gets no users, because it is {}", lack.in_words());
-    let separate = matches!(lack, Lack::Files(_))
+        format!("the new server {server} gets no users, because it is {}", lack.describe());
+    let separate = matches!(lack, Inconsistency::Files(_))
         .then(|| Fix::separate_files(group).hint("if each server is meant to have its own files"));
     let fixes = [Some(fix), separate, Some(Fix::serve_as_is(server, group).hint("to do without"))];
     Some(FindingKind::Drift.of_group(group, problem).on(server).fixes(fixes.into_iter().flatten()))

@@ -1,8 +1,8 @@
 //! Problems of groups, as the leader sees them at this moment.
 
-use baton_rollout::coordinator::once::Placement;
-use baton_rollout::fleet::health::AlarmKind;
-use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::cluster::health::AlarmKind;
+use baton_rollout::cluster::settings::definition::GroupKind;
+use baton_rollout::coordinator::singleton::Placement;
 
 use super::{Observations, balancer, servers};
 use baton_api::finding::{Finding, FindingKind};
@@ -76,7 +76,7 @@ fn of_users(group: &GroupView) -> Vec<Finding> {
         .find(|traffic| traffic.version == *version)
         .and_then(|traffic| traffic.requests);
     if let Some(count) = requests.filter(|count| {
-        found.is_empty() && count.failed >= FAILED_MIN && count.share() >= FAILED_SHARE_MIN
+        found.is_empty() && count.failed >= FAILED_MIN && count.failure_rate() >= FAILED_SHARE_MIN
     }) {
         let problem = format!("{count} requests to {version} failed in the last minute");
         found.push(
@@ -235,7 +235,7 @@ pub fn old_site(group: &GroupView, harm: &str) -> Option<Finding> {
     let options = [
         ("--kind", settings.kind.filter(|kind| kind.is_site()).map(|kind| kind.name().to_owned())),
         ("--domain", settings.domains.names.first().map(ToString::to_string)),
-        ("--behind", settings.behind.as_ref().map(|behind| behind.in_words())),
+        ("--behind", settings.behind.as_ref().map(|behind| behind.to_flag_value())),
     ];
     let options = options
         .into_iter()

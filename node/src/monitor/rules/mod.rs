@@ -19,8 +19,8 @@ pub(super) mod sites;
 
 use std::net::IpAddr;
 
-use baton_rollout::agent::reach::is_private;
-use baton_rollout::monitor::problems::Tracker;
+use baton_rollout::agent::address_choice::is_private;
+use baton_rollout::monitor::problems::ProblemTracker;
 
 use baton_api::finding::Finding;
 use baton_api::fix::{Fix, Reader};
@@ -85,7 +85,7 @@ impl Observations {
     }
 
     /// Returns the status with its problems and notices.
-    pub(super) fn into_status(self, tracker: &Tracker<Finding>) -> Status {
+    pub(super) fn into_status(self, tracker: &ProblemTracker<Finding>) -> Status {
         let mut problems = self.judge(|finding| tracker.is_confirmed(&finding.id()));
         for problem in &mut problems {
             problem.since = tracker.since(&problem.id()).map(|since| since.0);
@@ -169,7 +169,7 @@ pub trait WithNotices {
 impl WithNotices for Status {
     fn with_notices(self) -> Self {
         Observations { status: self, health: MeshHealth::default() }
-            .into_status(&Tracker::default())
+            .into_status(&ProblemTracker::default())
     }
 }
 
@@ -211,12 +211,15 @@ mod tests {
             |seen| seen.health.nodes[2].undelivered.push("notifications to chat fail".to_owned()),
             |seen| seen.health.nodes[0].lacks_room = true,
         ];
-        assert_eq!(three_servers().into_status(&Tracker::default()).verdict(), "All is well");
+        assert_eq!(
+            three_servers().into_status(&ProblemTracker::default()).verdict(),
+            "All is well"
+        );
         for change in changes {
             let mut seen = three_servers();
             change(&mut seen);
             let found = seen.judge(|_| true);
-            let status = seen.into_status(&Tracker::default());
+            let status = seen.into_status(&ProblemTracker::default());
             assert_eq!(
                 (status.verdict().as_str(), status.problems),
                 ("1 problem needs you", found)
@@ -226,7 +229,7 @@ mod tests {
 
     #[test]
     fn a_cause_takes_the_place_of_its_symptom_at_the_second_look() {
-        let mut tracker = Tracker::default();
+        let mut tracker = ProblemTracker::default();
         let said = [0, 10].map(|at| {
             let mut seen = three_servers();
             (seen.status.silent, seen.health.silent) =

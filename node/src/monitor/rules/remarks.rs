@@ -2,7 +2,7 @@
 
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text::shorten;
-use baton_rollout::fleet::settings::definition::GroupKind;
+use baton_rollout::cluster::settings::definition::GroupKind;
 
 use super::{Observations, groups};
 use baton_api::fix::Reader;

@@ -22,8 +22,9 @@ pub fn of_group(group: &GroupView, record: &SiteRecord) -> Vec<Finding> {
     let finding = |view: &SiteView| {
         let (address, has_domain) =
             (view.address.as_ref()?, !group.settings.domains.names.is_empty());
-        let refusal =
-            view.status.filter(|status| !view.is_intended && usual.is_refusal(*status, has_domain));
+        let refusal = view
+            .status
+            .filter(|status| !view.is_intended && usual.is_rejection(*status, has_domain));
         let (problem, hint) = match (&view.problem, refusal) {
             (Some(problem), _) => (problem.clone(), "for the cause"),
             (None, Some(status @ (400 | 421))) => (

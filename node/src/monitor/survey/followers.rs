@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
-use baton_rollout::monitor::followers::{Presence, Sighting};
+use baton_rollout::monitor::followers::{FollowerObservation, FollowerPresence};
 use serde::{Deserialize, Serialize};
 
 use crate::driver::NodeHandle;
@@ -21,7 +21,7 @@ struct Known {
     node: NodeId,
     follower: LostFollower,
     #[serde(default)]
-    presence: Presence,
+    presence: FollowerPresence,
 }
 
 impl Followers {
@@ -33,7 +33,7 @@ impl Followers {
         health: &MeshHealth,
     ) {
         let members = handle.look(|this, _| {
-            this.fleet()
+            this.cluster()
                 .members()
                 .iter()
                 .map(|(id, member)| (member.name.to_string(), *id))
@@ -43,7 +43,7 @@ impl Followers {
         self.0.retain(|name, known| {
             let Some(group) = status.group(name) else { return false };
             let own = health.nodes.iter().find(|server| server.node == known.follower.server);
-            let next = known.presence.after(Sighting {
+            let next = known.presence.next(FollowerObservation {
                 is_member: members.get(&known.follower.server) == Some(&known.node),
                 is_removed: own.is_some_and(|server| !server.stopped_followers.contains(name)),
                 has_rollout: group.last_rollout.as_ref().is_some_and(|rollout| !rollout.over),
@@ -67,11 +67,11 @@ impl Followers {
                 let follower = LostFollower { server: server.node.clone(), state, successor: None };
                 self.0.insert(
                     follower.state.group.clone(),
-                    Known { node, follower, presence: Presence::Present },
+                    Known { node, follower, presence: FollowerPresence::Present },
                 );
             }
         }
-        if self.0.values().any(|known| known.presence != Presence::Present) {
+        if self.0.values().any(|known| known.presence != FollowerPresence::Present) {
             let successor = deployers::of(handle).await.with_key.pop_first();
             self.0.values_mut().for_each(|known| known.follower.successor.clone_from(&successor));
         }
@@ -80,7 +80,7 @@ impl Followers {
     pub(super) fn lost(&self) -> Vec<LostFollower> {
         self.0
             .values()
-            .filter(|known| known.presence != Presence::Present)
+            .filter(|known| known.presence != FollowerPresence::Present)
             .map(|known| known.follower.clone())
             .collect()
     }

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use baton_rollout::monitor::event::Event;
-use baton_rollout::monitor::problems::Tracker;
+use baton_rollout::monitor::event::MonitorEvent;
+use baton_rollout::monitor::problems::ProblemTracker;
 use serde::{Deserialize, Serialize};
 
 use super::EVENTS_DIRECTORY;
@@ -33,9 +33,9 @@ pub(super) struct Survey {
     followers: followers::Followers,
     /// Setup of each server, which a person needs after its death.
     local_setups: BTreeMap<String, LocalSetup>,
-    tracker: Tracker<Finding>,
+    tracker: ProblemTracker<Finding>,
     /// Latest events. Each node adds those that it lacks to its own.
-    news: Vec<Event>,
+    news: Vec<MonitorEvent>,
     /// Whether this goes back to a survey of a leader.
     is_established: bool,
 }
@@ -65,8 +65,9 @@ impl Survey {
     }
 
     /// Returns the events that an `earlier` survey did not have. To a new node, what happened before its time is no news.
-    fn news_since(&self, earlier: &Self) -> Vec<Event> {
-        let is_new = |event: &&Event| earlier.is_established && !earlier.news.contains(event);
+    fn news_since(&self, earlier: &Self) -> Vec<MonitorEvent> {
+        let is_new =
+            |event: &&MonitorEvent| earlier.is_established && !earlier.news.contains(event);
         self.news.iter().filter(is_new).cloned().collect()
     }
 

@@ -1,8 +1,8 @@
 //! Events for the lasting changes in the list of problems.
 
 use baton_base::time::UnixTime;
-use baton_rollout::monitor::event::{Event, EventKind};
-use baton_rollout::monitor::problems::Changes;
+use baton_rollout::monitor::event::{EventKind, MonitorEvent};
+use baton_rollout::monitor::problems::ProblemChanges;
 
 use baton_api::finding::{Announcement, Finding};
 use baton_api::fix::Reader;
@@ -12,8 +12,8 @@ const NEWS_MAX: usize = 64;
 const KEPT_FOR: u64 = 600;
 
 pub(super) fn add(
-    news: &mut Vec<Event>,
-    Changes { begun, ended }: Changes<Finding>,
+    news: &mut Vec<MonitorEvent>,
+    ProblemChanges { started: begun, ended }: ProblemChanges<Finding>,
     now: UnixTime,
 ) {
     news.retain(|event| now.0.abs_diff(event.at.0) < KEPT_FOR);
@@ -36,7 +36,7 @@ pub(super) fn add(
 }
 
 /// Returns the event for a change. The key of an end has the same occasion as that of its beginning.
-fn event(kind: EventKind, finding: Finding, now: UnixTime) -> Event {
+fn event(kind: EventKind, finding: Finding, now: UnixTime) -> MonitorEvent {
     let occasion = format!(
         "{}/{:.16}/{}",
         finding.kind,
@@ -50,10 +50,10 @@ fn event(kind: EventKind, finding: Finding, now: UnixTime) -> Event {
         }
         _ => (format!("resolved: {}", finding.summary()), None),
     };
-    Event {
+    MonitorEvent {
         detail,
         group: finding.group,
         server: finding.servers.into_iter().next(),
-        ..Event::new(kind, &occasion, now, summary)
+        ..MonitorEvent::new(kind, &occasion, now, summary)
     }
 }

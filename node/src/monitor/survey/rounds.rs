@@ -47,9 +47,9 @@ pub(in crate::monitor) async fn run(monitor: Monitor) {
     loop {
         tokio::time::sleep(TICK).await;
         let role = monitor.node.look(|this, _| {
-            let (fleet, own) = (this.fleet(), this.id());
-            let is_near = fleet.votes(own) || fleet.members().len() <= FULL_MESH_MAX;
-            (this.leads(), is_near, (fleet.applied(), this.connected().count()))
+            let (cluster, own) = (this.cluster(), this.id());
+            let is_near = cluster.is_voter(own) || cluster.members().len() <= FULL_MESH_MAX;
+            (this.is_leader(), is_near, (cluster.applied(), this.connected().count()))
         });
         let Some((leads, is_near, state)) = role.await else { return };
         let is_wanted = leads && monitor.board.is_survey_wanted.swap(false, Ordering::Relaxed);
@@ -118,7 +118,7 @@ impl Rounds {
                 survey.followers.renew(&monitor.node, &before, &survey.health).await;
                 let names = monitor.node.look(|this, _| {
                     Vec::from_iter(
-                        this.fleet().members().values().map(|member| member.name.to_string()),
+                        this.cluster().members().values().map(|member| member.name.to_string()),
                     )
                 });
                 names.await.into_iter().for_each(|names| survey.remember_setups(&names));

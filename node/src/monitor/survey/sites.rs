@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use baton_base::id::GroupName;
 use baton_rollout::monitor::problems::UsualStatus;
-use baton_rollout::monitor::visits::{Outcome, Streak};
+use baton_rollout::monitor::visits::{SiteVisitOutcome, VisitStreak};
 use futures::future::join_all;
 
 use super::Survey;
@@ -22,7 +22,7 @@ pub(super) struct Visits(BTreeMap<String, Schedule>);
 struct Schedule {
     front: Front,
     visited_at: Option<Instant>,
-    streak: Streak,
+    streak: VisitStreak,
 }
 
 /// Facts of a group after whose change its site may answer differently.
@@ -54,9 +54,9 @@ impl Visits {
                 // A rollout has its own visits, so the regular one waits for its end, or for two pauses.
                 let has_begun = schedule.front.last_end.is_some() && front.last_end.is_none();
                 (schedule.front, schedule.visited_at) =
-                    (front, has_begun.then(|| Instant::now() + schedule.streak.pause(false)));
+                    (front, has_begun.then(|| Instant::now() + schedule.streak.next_delay(false)));
                 if !has_begun {
-                    schedule.streak = Streak::default();
+                    schedule.streak = VisitStreak::default();
                 }
                 has_changed = true;
             }
@@ -68,13 +68,13 @@ impl Visits {
     /// Makes all visits due that were not just made.
     pub(super) fn hurry(&mut self) {
         for schedule in self.0.values_mut() {
-            schedule.visited_at.take_if(|at| at.elapsed() >= schedule.streak.pause(true));
+            schedule.visited_at.take_if(|at| at.elapsed() >= schedule.streak.next_delay(true));
         }
     }
 
     /// Whether a balancer is expected to answer in a moment, as after the start of its daemon.
     pub(super) fn lack_answers(&self) -> bool {
-        self.0.values().any(|schedule| schedule.streak.pause(false).is_zero())
+        self.0.values().any(|schedule| schedule.streak.next_delay(false).is_zero())
     }
 
     /// Makes the visits that are due.
@@ -93,8 +93,8 @@ impl Visits {
             if record.is_off || group.maintenance().is_some() || !group.lags.is_empty() {
                 schedule.visited_at = None;
                 record.views.clear();
-                schedule.streak = Streak::default();
-            } else if is_due(schedule.visited_at, schedule.streak.pause(false)) {
+                schedule.streak = VisitStreak::default();
+            } else if is_due(schedule.visited_at, schedule.streak.next_delay(false)) {
                 schedule.visited_at = Some(Instant::now());
                 visits.push(async move { (group, site::of(node, name).await) });
             }
@@ -106,7 +106,7 @@ impl Visits {
                 .views
                 .iter()
                 .filter_map(|view| view.status)
-                .any(|status| UsualStatus(record.usual_status).is_refusal(status, false));
+                .any(|status| UsualStatus(record.usual_status).is_rejection(status, false));
             let mut usual = UsualStatus(
                 record.usual_status.filter(|_| was_refused || record.version == group.version),
             );
@@ -114,9 +114,9 @@ impl Visits {
             (record.views, record.usual_status, record.version) =
                 (views, usual.0, group.version.clone());
             let outcome = match rules::sites::of_group(group, record).is_empty() {
-                _ if record.views.is_empty() => Outcome::Unanswered,
-                true => Outcome::Good,
-                false => Outcome::Failed,
+                _ if record.views.is_empty() => SiteVisitOutcome::Unanswered,
+                true => SiteVisitOutcome::Good,
+                false => SiteVisitOutcome::Failed,
             };
             self.0.entry(group.name.clone()).or_default().streak.observe(outcome);
         }

@@ -8,7 +8,7 @@ use axum::extract::{Path, State};
 use baton_base::codec;
 use baton_base::id::{GroupName, LogIndex};
 use baton_base::limits::CONTROL_FRAME_BYTES_MAX;
-use baton_rollout::fleet::build_call::{BuildCall, BuildRefusal};
+use baton_rollout::cluster::build_request::{BuildRejection, SignedBuildRequest};
 
 use super::{Body, Node, Reply, look, parsed};
 use crate::monitor::builder;
@@ -35,12 +35,13 @@ pub(crate) async fn find(State(node): Node, Path(group): Path<String>) -> Reply<
     let has_unit = node.unit(&group).is_some();
     let found = look(&node, move |this, _| {
         let is_connected = |node| node == this.id() || this.connected().any(|other| other == node);
-        let id = this.fleet().choose_builder(&group, this.id(), is_connected).ok_or_else(|| {
-            Problem::busy(format!(
-                "the [build] runs on a server of {group}, and none answers: baton status"
-            ))
-        })?;
-        let name = this.fleet().called(id);
+        let id =
+            this.cluster().choose_builder(&group, this.id(), is_connected).ok_or_else(|| {
+                Problem::busy(format!(
+                    "the [build] runs on a server of {group}, and none answers: baton status"
+                ))
+            })?;
+        let name = this.cluster().node_name(id);
         if !is_connected(id) {
             return Err(Problem::busy(format!(
                 "{name} builds for {group}, and does not answer. To build on the group's own servers: baton group create {group} --builder none"
@@ -62,7 +63,7 @@ pub(crate) async fn call(
     Body(message): Body<BuildMessage>,
 ) -> Reply<BuildMessage> {
     let frame = message.frame();
-    let call: BuildCall = codec::decode(&frame).map_err(Problem::refused)?;
+    let call: SignedBuildRequest = codec::decode(&frame).map_err(Problem::refused)?;
     if frame.len() > CALL_BYTES_MAX || call.group.as_str() != group {
         return Err(Problem::refused("the call is too large, or for another group"));
     }
@@ -91,6 +92,6 @@ pub(crate) async fn directory(State(node): Node, Path(group): Path<String>) -> R
     let handed = builder::inputs(&node, &group).await?.map(|inputs| inputs.directory);
     match handed.or_else(|| Some(node.unit(&group)?.directory.clone())) {
         Some(directory) => Ok(Json(directory)),
-        None => check_systemd().and(Err(Problem::refused(BuildRefusal::OtherServer(group)))),
+        None => check_systemd().and(Err(Problem::refused(BuildRejection::OtherServer(group)))),
     }
 }

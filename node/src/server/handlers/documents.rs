@@ -10,9 +10,9 @@ use baton_base::collect::CollectTree as _;
 use baton_base::id::GroupName;
 use baton_base::level::Level;
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::document::preview::Preview;
-use baton_rollout::fleet::event::Refusal;
-use baton_rollout::fleet::policy::Strategy;
+use baton_rollout::cluster::document::preview::ChangePreview;
+use baton_rollout::cluster::event::CommandRejection;
+use baton_rollout::cluster::policy::RolloutStrategy;
 
 use super::{Body, Node, Reply, look, operate, parsed};
 use crate::driver::NodeHandle;
@@ -27,11 +27,11 @@ const RELOADED_WITHIN: Duration = Duration::from_secs(8);
 pub(crate) async fn show(State(node): Node, Path(group): Path<String>) -> Reply<DocumentView> {
     let name: GroupName = parsed(&group)?;
     look(&node, move |this, _| {
-        let fleet = this.fleet();
+        let cluster = this.cluster();
         DocumentView {
-            exists: fleet.groups().contains_key(&name),
-            generation: fleet.document_generation(&name),
-            document: fleet.document(&name),
+            exists: cluster.groups().contains_key(&name),
+            generation: cluster.document_generation(&name),
+            document: cluster.document(&name),
         }
     })
     .await
@@ -41,7 +41,7 @@ pub(crate) async fn replace(
     State(node): Node,
     Path(group): Path<String>,
     Body(body): Body<DocumentRequest>,
-) -> Reply<Preview> {
+) -> Reply<ChangePreview> {
     let DocumentRequest { document, replaces, dry_run, without_key, person } = body;
     if document.name.as_str() != group {
         return Err(Problem::refused(format!(
@@ -52,28 +52,28 @@ pub(crate) async fn replace(
     await_log(&node).await?;
     let zone = baton_files::time_zone::find(&document.policy.time_zone);
     let checked = look(&node, move |this, _| {
-        let (fleet, before) = (this.fleet(), this.fleet().document(&document.name));
-        let order = fleet.replacement((&document, replaces), |_| zone, person)?;
-        let commands = fleet.commands_for(&order)?;
+        let (cluster, before) = (this.cluster(), this.cluster().document(&document.name));
+        let order = cluster.build_replacement((&document, replaces), |_| zone, person)?;
+        let commands = cluster.commands_for(&order)?;
         if !(dry_run && without_key) {
-            commands.iter().try_for_each(|command| this.may_order(command))?;
+            commands.iter().try_for_each(|command| this.check_may_submit(command))?;
         }
-        fleet.check_change(&order)?;
+        cluster.check_change(&order)?;
         // A silent server must not hold up a change of the policy.
         let is_policy =
             before.differences(&document).iter().all(|change| change.key.starts_with("policy."));
         let asks = dry_run
             || !is_policy
-            || (document.policy.strategy == Strategy::BlueGreen
-                && before.policy.strategy != Strategy::BlueGreen);
+            || (document.policy.strategy == RolloutStrategy::BlueGreen
+                && before.policy.strategy != RolloutStrategy::BlueGreen);
         let members =
-            fleet.groups().get(&order.group).into_iter().flat_map(|group| group.present());
+            cluster.groups().get(&order.group).into_iter().flat_map(|group| group.present());
         let servers = members
             .chain(&order.definition.servers | &order.definition.balancers)
             .filter(|_| asks)
             .collect_set();
         // An older baton never answers.
-        let patience = if fleet.level() >= Level::SIXTH && !is_policy {
+        let patience = if cluster.level() >= Level::SIXTH && !is_policy {
             RELOADED_WITHIN
         } else {
             Duration::ZERO
@@ -84,7 +84,7 @@ pub(crate) async fn replace(
     let answers = Question { fit_for: order.group.clone(), definition: order.definition.clone() }
         .ask(&node, servers, patience)
         .await;
-    let preview = look(&node, move |this, _| this.fleet().preview(&order, &answers))
+    let preview = look(&node, move |this, _| this.cluster().preview(&order, &answers))
         .await?
         .0
         .map_err(problem)?;
@@ -109,7 +109,8 @@ async fn await_log(node: &NodeHandle) -> Result<(), Problem> {
     Ok(())
 }
 
-fn problem(refusal: Refusal) -> Problem {
-    let is_conflict = matches!(refusal, Refusal::Conflict { .. } | Refusal::Stale(_));
+fn problem(refusal: CommandRejection) -> Problem {
+    let is_conflict =
+        matches!(refusal, CommandRejection::Conflict { .. } | CommandRejection::Stale(_));
     Problem::new(if is_conflict { ProblemKind::Conflict } else { ProblemKind::Refused }, refusal)
 }

@@ -5,9 +5,9 @@ use axum::extract::{Path, State};
 use baton_api::request::SuspensionRequest;
 use baton_base::id::{GateName, GroupName, NodeName};
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::command::Command;
-use baton_rollout::fleet::settings::SettingsCommand;
-use baton_rollout::fleet::suspension::SuspensionOrder;
+use baton_rollout::cluster::command::ClusterCommand;
+use baton_rollout::cluster::settings::SettingsCommand;
+use baton_rollout::cluster::suspension::SuspensionCommand;
 
 use super::{Body, Monitored, Node, Query, Reply, look, operate, parsed};
 use baton_api::output::{OutputPage, OutputQuery};
@@ -120,10 +120,10 @@ pub(crate) async fn suspend(
     Body(body): Body<SuspensionRequest>,
 ) -> Reply<Accepted> {
     let SuspensionRequest { kind, reason, person } = body;
-    let order = SuspensionOrder { group: parsed(&group)?, kind, reason, person };
+    let order = SuspensionCommand { group: parsed(&group)?, kind, reason, person };
     operate(
         &node,
-        Operation::EditGroup(Box::new(Command::Settings(SettingsCommand::Suspend(order)))),
+        Operation::EditGroup(Box::new(ClusterCommand::Settings(SettingsCommand::Suspend(order)))),
     )
     .await
 }

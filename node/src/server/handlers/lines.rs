@@ -12,7 +12,7 @@ use baton_files::file::replace_private;
 use baton_host::keys;
 use baton_mesh::trust::key::SecretKey;
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::settings::newcomers::{Parity, ParityReport};
+use baton_rollout::cluster::settings::consistency::{Consistency, ConsistencyReport};
 
 use super::{Body, Node, Reply, look, operate, parsed};
 
@@ -28,20 +28,22 @@ pub(crate) async fn set(
         (parsed(&group)?, SecretKey::from_seed(keys::random().map_err(Problem::busy)?));
     let order = look(&node, move |this, _| {
         this.check_all_rights()?;
-        let is_new = !body.dry_run && this.lines(&group).as_ref() != Some(&body.lines);
+        let is_new = !body.dry_run && this.snippets(&group).as_ref() != Some(&body.lines);
         is_new
-            .then(|| this.fleet().seal_lines(&group, &body.lines, (&key, this.id()), body.person))
+            .then(|| {
+                this.cluster().seal_snippets(&group, &body.lines, (&key, this.id()), body.person)
+            })
             .transpose()
     });
     match order.await?.0.map_err(|refusal| Problem::refused(refusal.to_string()))? {
-        Some(order) => operate(&node, Operation::SetLines(order)).await,
+        Some(order) => operate(&node, Operation::SetSnippets(order)).await,
         None => Ok(Json(Accepted::default())),
     }
 }
 
 pub(crate) async fn file(State(node): Node, Path(group): Path<String>) -> Reply<Option<PathBuf>> {
     let group: GroupName = parsed(&group)?;
-    let Some(lines) = look(&node, move |this, _| this.lines(&group)).await?.0 else {
+    let Some(lines) = look(&node, move |this, _| this.snippets(&group)).await?.0 else {
         return Ok(Json(None));
     };
     let file = PathBuf::from(format!(
@@ -60,17 +62,17 @@ pub(crate) async fn waive(
 ) -> Reply<Accepted> {
     let (group, wanted): (GroupName, NodeName) = (parsed(&group)?, parsed(&name)?);
     let found = look(&handle, move |this, _| {
-        this.fleet().members().iter().find(|(_, member)| member.name == wanted).map(|(id, _)| *id)
+        this.cluster().members().iter().find(|(_, member)| member.name == wanted).map(|(id, _)| *id)
     });
     let node =
         found.await?.0.ok_or_else(|| Problem::refused(format!("there is no server {name}")))?;
     operate(
         &handle,
-        Operation::ReportParity(ParityReport {
+        Operation::ReportConsistency(ConsistencyReport {
             group,
             node,
             lines: None,
-            parity: Parity::Waived,
+            parity: Consistency::Waived,
             person,
         }),
     )

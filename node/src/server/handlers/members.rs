@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use baton_base::id::{KeyId, NodeName};
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::maintenance::MaintenanceKind;
+use baton_rollout::cluster::maintenance::MaintenanceKind;
 
 use super::{Body, Monitored, Node, Reply, look, operate, parsed};
 use crate::monitor::{data, overview};
@@ -75,7 +75,7 @@ pub(crate) async fn maintain(
     Body(body): Body<MaintenanceRequest>,
 ) -> Reply<Accepted> {
     let MaintenanceRequest { node: server, work, kind, reboots, person } = body;
-    let kind = MaintenanceKind::of(kind, &work);
+    let kind = MaintenanceKind::resolve(kind, &work);
     operate(&node, Operation::Maintain { node: server, work, person, reboots, kind }).await
 }
 

@@ -16,7 +16,7 @@ pub(crate) mod transfers;
 use axum::Json;
 use axum::extract::{FromRequest, FromRequestParts, State};
 use baton_base::time::Instant;
-use baton_protocol::node::{Answer, Operation};
+use baton_protocol::node::{Operation, OperationResponse};
 
 use crate::driver::NodeHandle;
 use crate::monitor::Monitor;
@@ -51,10 +51,10 @@ pub(crate) fn parsed<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<
 pub(crate) async fn operate(node: &NodeHandle, operation: Operation) -> Reply<Accepted> {
     let mut accepted = Accepted::default();
     match node.operate(operation).await? {
-        Answer::Done => {}
-        Answer::Rollout(rollout) => accepted.rollout = Some(rollout.to_string()),
-        Answer::Maintenance(maintenance) => accepted.maintenance = Some(maintenance),
-        Answer::CutOff => accepted.waits_for_quorum = true,
+        OperationResponse::Done => {}
+        OperationResponse::Rollout(rollout) => accepted.rollout = Some(rollout.to_string()),
+        OperationResponse::Maintenance(maintenance) => accepted.maintenance = Some(maintenance),
+        OperationResponse::CutOff => accepted.waits_for_quorum = true,
     }
     Ok(Json(accepted))
 }

@@ -8,7 +8,7 @@ use axum::extract::State;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ServiceName};
 use baton_release::header::ReadHeader as _;
-use baton_spec::task::TaskTitle;
+use baton_spec::task::TaskSummary;
 
 use super::{Body, Node, Reply, look, parsed};
 use crate::driver::{NodeHandle, SeedError};
@@ -50,7 +50,9 @@ pub(crate) async fn plan(State(node): Node, Body(body): Body<PlanRequest>) -> Re
     };
     let orders = {
         let group = group.clone();
-        look(&node, move |this, _| this.check_orders(&group).err().map(|it| it.to_string()))
+        look(&node, move |this, _| {
+            this.check_operator_rights(&group).err().map(|it| it.to_string())
+        })
     };
     obstacles.extend(orders.await?.0);
     let mut plan = plan_of(&node, group, planned, files, allow_downtime).await?;
@@ -129,7 +131,7 @@ async fn facts(
             return None;
         };
         let release = view::find_release(this, &group, &text)?;
-        let group = this.fleet().groups().get(&group)?;
+        let group = this.cluster().groups().get(&group)?;
         Some((release, group.completed.contains(&release), group.stable == Some(release)))
     });
     let (found, store) = (found.await?.0, node.store());
@@ -175,7 +177,7 @@ async fn present_plan(
 fn inspect(
     source: &Path,
     service: Option<ServiceName>,
-) -> Result<(ServiceName, Vec<TaskTitle>), String> {
+) -> Result<(ServiceName, Vec<TaskSummary>), String> {
     if !source.is_file() {
         return baton_files::runnable::inspect(source, service).map_err(|error| error.to_string());
     }

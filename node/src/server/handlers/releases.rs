@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use axum::Json;
 use axum::extract::State;
 use baton_api::wall_clock::VERSION_ATTEMPTS;
-use baton_protocol::node::{Failure, Operation};
+use baton_protocol::node::{Operation, OperationError};
 use baton_release::header::ReadHeader as _;
-use baton_rollout::released_text::VERSION_TAKEN;
+use baton_rollout::legacy_text::VERSION_TAKEN;
 
 use super::{Body, Node, Reply};
 use crate::driver::{NodeHandle, Seed, SeedError};
@@ -40,13 +40,13 @@ pub(crate) async fn seed_and_register(node: &NodeHandle, seed: Seed) -> Reply<vi
         attempts -= 1;
         match node.operate(Operation::Register { header: seeded.header.clone() }).await {
             // Another server has chosen the same second.
-            Err(Failure::Refused(why)) if attempts > 0 && why.contains(VERSION_TAKEN) => {}
+            Err(OperationError::Refused(why)) if attempts > 0 && why.contains(VERSION_TAKEN) => {}
             registered => break (seeded, header, registered),
         }
     };
     let obstacle = match registered {
         Ok(_) => None,
-        Err(Failure::NoQuorum(why)) => Some(format!("no quorum: {why}")),
+        Err(OperationError::NoQuorum(why)) => Some(format!("no quorum: {why}")),
         Err(other) => return Err(other.into()),
     };
     Ok(Json(view::SeededView {

@@ -5,10 +5,10 @@ use axum::extract::{Path, State};
 use baton_base::id::{GroupName, PermitId, RolloutId};
 use baton_base::level::Level;
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::command::{Direction, Order};
-use baton_rollout::fleet::group::Group;
-use baton_rollout::fleet::repetition::Repetition;
-use baton_rollout::fleet::way_back::RollbackLimits;
+use baton_rollout::cluster::command::{RolloutDirection, RolloutOperation};
+use baton_rollout::cluster::group::Group;
+use baton_rollout::cluster::repeated_command::RepeatAction;
+use baton_rollout::cluster::rollback::RollbackLimits;
 
 use super::{Body, Node, Query, Reply, look, operate, parsed};
 use crate::driver::NodeHandle;
@@ -100,9 +100,9 @@ pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -
     } = body;
     let after = after.as_deref().map(parsed).transpose()?;
     let (name, wanted) = (group.clone(), text.clone());
-    let goes_back = direction == Direction::Back;
+    let goes_back = direction == RolloutDirection::Back;
     let Json(found) = look(&node, move |this, _| {
-        let earlier = this.fleet().earlier_release(&name, &wanted).filter(|_| goes_back);
+        let earlier = this.cluster().earlier_release(&name, &wanted).filter(|_| goes_back);
         earlier.or_else(|| view::find_release(this, &name, &wanted))
     })
     .await?;
@@ -123,16 +123,19 @@ pub(crate) async fn deploy(State(node): Node, Body(body): Body<DeployRequest>) -
     match start_rollout(&node, &group, deploy.clone()).await {
         Err(conflict) if conflict.kind == ProblemKind::Conflict => {
             // Below the sixth level, the log refuses a repeated deployment. This node has applied that refusal, so its state is current.
-            let is_lower = |this: &baton_protocol::node::Node| this.fleet().level() < Level::SIXTH;
+            let is_lower =
+                |this: &baton_protocol::node::Node| this.cluster().level() < Level::SIXTH;
             let found =
                 look(&node, move |this, _| this.repetition(deploy).filter(|_| is_lower(this)));
             let id = match found.await?.0.ok_or(conflict)? {
-                Repetition::Follow(id) => id,
-                Repetition::Retry(id) => {
+                RepeatAction::Follow(id) => id,
+                RepeatAction::Retry(id) => {
                     // A failed task refuses this, and the reason of the pause says what to do about it.
-                    let _ =
-                        operate(&node, Operation::Steer { group, order: Order::Resume, person })
-                            .await;
+                    let _ = operate(
+                        &node,
+                        Operation::Steer { group, order: RolloutOperation::Resume, person },
+                    )
+                    .await;
                     id
                 }
             };
@@ -157,7 +160,7 @@ pub(crate) async fn start_rollout(
                 .is_none_or(|it| it.catches_up)
                 .then(|| (group.generation, group.last_rollout()))
         };
-        node.look(move |this, _| of(this.fleet().groups().get(&name)?)).await.flatten()
+        node.look(move |this, _| of(this.cluster().groups().get(&name)?)).await.flatten()
     };
     for _ in 1..ORDERS_MAX {
         let before = state().await;
@@ -200,7 +203,7 @@ pub(crate) async fn give_offered_order(
 ) -> Result<Accepted, Problem> {
     let name = group.clone();
     let operation = look(node, move |this, now| {
-        let (group, present) = (name, this.fleet().groups());
+        let (group, present) = (name, this.cluster().groups());
         let view = view::rollout_summary(this, now, &group, None)?;
         view.actions.iter().find(|it| it.order == order && it.state == state)?;
         if !view.over {
@@ -210,7 +213,7 @@ pub(crate) async fn give_offered_order(
         Some(Operation::Deploy {
             group,
             release,
-            direction: Direction::Back,
+            direction: RolloutDirection::Back,
             after: None,
             person,
             skips_guard: false,

@@ -8,10 +8,10 @@ use axum::extract::{Path, State};
 use baton_base::id::{GroupName, NodeName};
 use baton_mesh::trust::key::SecretKey;
 use baton_protocol::node::Operation;
-use baton_rollout::fleet::settings::definition::Layout;
-use baton_rollout::fleet::settings::edit::{self, Edit, Reach};
-use baton_rollout::fleet::settings::revision::Activation;
-use baton_rollout::fleet::settings::revision::Change;
+use baton_rollout::cluster::settings::definition::ServiceLayout;
+use baton_rollout::cluster::settings::edit::{self, SettingsEdit, VariableScope};
+use baton_rollout::cluster::settings::revision::SealedChange;
+use baton_rollout::cluster::settings::revision::SettingsActivation;
 
 use super::{Body, Node, Reply, look, operate, parsed};
 use crate::driver::NodeHandle;
@@ -55,7 +55,14 @@ pub(crate) async fn define(
         behind,
         person,
     } = body;
-    let layout = Layout { port, second_port, persist, kind, separate_files, ..Layout::default() };
+    let layout = ServiceLayout {
+        port,
+        second_port,
+        persist,
+        kind,
+        separate_files,
+        ..ServiceLayout::default()
+    };
     operate(
         &node,
         Operation::DefineGroup {
@@ -65,7 +72,7 @@ pub(crate) async fn define(
             balancers,
             builder,
             domains,
-            behind,
+            external_balancer: behind,
             disposable,
             person,
         },
@@ -84,7 +91,7 @@ pub(crate) async fn set_up_balancer(
 ) -> Reply<BalancerSetup> {
     let (set_up_balancer, wanted): (GroupName, NodeName) = (parsed(&group)?, parsed(&name)?);
     let found = look(&node, move |this, _| {
-        this.fleet().members().iter().find(|(_, it)| it.name == wanted).map(|(id, _)| *id)
+        this.cluster().members().iter().find(|(_, it)| it.name == wanted).map(|(id, _)| *id)
     });
     let id =
         found.await?.0.ok_or_else(|| Problem::refused(format!("there is no server {name}")))?;
@@ -104,7 +111,7 @@ pub(crate) async fn change(
     let group: GroupName = parsed(&group)?;
     let last_rollout = async || {
         let name = group.clone();
-        node.look(move |this, _| this.fleet().groups().get(&name)?.last_rollout()).await
+        node.look(move |this, _| this.cluster().groups().get(&name)?.last_rollout()).await
     };
     let before = last_rollout().await;
     match order_change(&node, &group, body.clone()).await {
@@ -137,56 +144,63 @@ async fn order_change(
     }
     edit::check_size(&vars, &variables).map_err(Problem::refused)?;
     let reach = match build {
-        _ if build_only => Some(Reach::Builds),
-        Some(true) => Some(Reach::Both),
-        Some(false) => Some(Reach::Service),
+        _ if build_only => Some(VariableScope::Builds),
+        Some(true) => Some(VariableScope::Both),
+        Some(false) => Some(VariableScope::Service),
         None => None,
     };
     let activation = match (no_restart, no_error_guard) {
-        (true, _) => Activation::Deferred,
-        (false, true) => Activation::Unguarded,
-        (false, false) => Activation::Now,
+        (true, _) => SettingsActivation::Deferred,
+        (false, true) => SettingsActivation::Unguarded,
+        (false, false) => SettingsActivation::Now,
     };
-    let edit = Edit { group: group.clone(), vars, variables, reach, activation, person };
+    let edit =
+        SettingsEdit { group: group.clone(), vars, variables, scope: reach, activation, person };
     let key = SecretKey::from_seed(keys::random().map_err(Problem::busy)?);
     let sealed = look(node, move |this, _| {
-        let group = this.fleet().groups().get(&edit.group).ok_or_else(|| no_group(&edit.group))?;
-        let refused = |it: baton_rollout::fleet::event::Refusal| Problem::refused(it.to_string());
+        let group =
+            this.cluster().groups().get(&edit.group).ok_or_else(|| no_group(&edit.group))?;
+        let refused =
+            |it: baton_rollout::cluster::event::CommandRejection| Problem::refused(it.to_string());
         // Otherwise a key without the right could try out values.
-        this.check_may_change(&edit.group).map_err(refused)?;
-        let waits = this.fleet().keeps_settings_for_retry(group);
-        let activation = if waits { Activation::Deferred } else { activation };
-        let edit = Edit { activation, ..edit };
+        this.check_may_change_variables(&edit.group).map_err(refused)?;
+        let waits = this.cluster().keeps_settings_for_retry(group);
+        let activation = if waits { SettingsActivation::Deferred } else { activation };
+        let edit = SettingsEdit { activation, ..edit };
         if undo && !group.is_undoing() {
             let (settings, name) = (&group.settings, &edit.group);
-            let id = settings.undone().ok_or_else(|| {
+            let id = settings.undo_target().ok_or_else(|| {
                 Problem::refused(format!(
                     "{name} has no change to undo: baton keeps the values from before the last one, with the features of baton 0.5 (level 5), and for one undo"
                 ))
             })?;
             let changed = settings.revision(id).differences(&settings.revision(settings.newest));
-            let change =
-                Change { restores: Some(id), ..this.fleet().seal(&edit, &key).map_err(refused)? };
+            let change = SealedChange {
+                restores: Some(id),
+                ..this.cluster().seal(&edit, &key).map_err(refused)?
+            };
             return Ok::<_, Problem>(Some((change, Vec::from_iter(changed))));
         }
         let is_for_builds = |name: &String| {
-            let present = group.settings.reach_of(name);
-            edit.reach.or(present) == Some(Reach::Builds)
-                && present.is_none_or(|it| it == Reach::Builds)
+            let present = group.settings.variable_scope(name);
+            edit.scope.or(present) == Some(VariableScope::Builds)
+                && present.is_none_or(|it| it == VariableScope::Builds)
         };
         // No service gets these, so changes that wait for a deployment go on waiting.
         let restarts_nothing = edit.vars.is_empty()
             && !edit.variables.is_empty()
             && edit.variables.keys().all(is_for_builds);
-        let activation = if restarts_nothing { Activation::Deferred } else { activation };
-        let edit = this.without_unchanged(Edit { activation, ..edit });
+        let activation = if restarts_nothing { SettingsActivation::Deferred } else { activation };
+        let edit = this.without_unchanged(SettingsEdit { activation, ..edit });
         let is_unfinished = group.needs_new_settings()
-            || group.active().is_some_and(|rollout| rollout.is_of_settings() && !rollout.is_back());
-        let applies = is_unfinished && activation != Activation::Deferred;
+            || group
+                .active()
+                .is_some_and(|rollout| rollout.is_settings_only() && !rollout.is_rolling_back());
+        let applies = is_unfinished && activation != SettingsActivation::Deferred;
         let is_needed = applies || !edit.vars.is_empty() || !edit.variables.is_empty();
         let changed = edit.vars.keys().chain(edit.variables.keys()).cloned().collect();
         is_needed
-            .then(|| Ok((this.fleet().seal(&edit, &key).map_err(refused)?, changed)))
+            .then(|| Ok((this.cluster().seal(&edit, &key).map_err(refused)?, changed)))
             .transpose()
     });
     let Some((change, changed)) = sealed.await?.0? else {
@@ -205,7 +219,7 @@ pub(crate) async fn variables(
 ) -> Reply<Vec<VariableView>> {
     let group: GroupName = parsed(&group)?;
     let views = look(&node, move |this, _| {
-        this.fleet().groups().get(&group).map(settings::variables).ok_or_else(|| no_group(&group))
+        this.cluster().groups().get(&group).map(settings::variables).ok_or_else(|| no_group(&group))
     });
     views.await?.0.map(Json)
 }

@@ -32,7 +32,7 @@ pub(crate) async fn scrub(State(node): Node) -> Reply<Vec<Transfer>> {
 /// Finds the release that a person means, if this server may have it.
 fn find(this: &node::Node, text: &str) -> Result<ReleaseId, Problem> {
     let name = |header: &Header| format!("{}@{}", header.service, header.version);
-    let all = this.fleet().releases().iter().map(|(id, release)| (*id, &release.header));
+    let all = this.cluster().releases().iter().map(|(id, release)| (*id, &release.header));
     let fits = |(id, header): &(ReleaseId, &Header)| {
         [name(header), header.version.to_string(), id.to_string(), id.short()]
             .iter()

@@ -4,7 +4,7 @@ use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use baton_base::id::GroupName;
 use baton_mesh::trust::credential::Permission;
-use baton_rollout::fleet::ownership::check_permission;
+use baton_rollout::cluster::ownership::check_permission;
 
 use super::routes::{Caller, From, authorize, check_group, draft_number};
 use crate::driver::NodeHandle;

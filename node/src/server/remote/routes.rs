@@ -12,8 +12,8 @@ use baton_mesh::trust::credential::Credential;
 use baton_protocol::node::Operation;
 use baton_release::header::Header;
 use baton_release::header::ReadHeader as _;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::signed_command::OutsideOrder;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::signed_command::ExternallySignedCommand;
 
 use super::own_work;
 use super::turns::Turns;
@@ -83,7 +83,7 @@ async fn credential_of(node: &NodeHandle, key: KeyId) -> Result<Option<Credentia
     let until = tokio::time::Instant::now() + CAUGHT_UP_WITHIN;
     loop {
         let seen = look(node, move |this, _| {
-            (this.fleet().credentials().get(key).cloned(), this.agent().has_current_log())
+            (this.cluster().credentials().get(key).cloned(), this.agent().has_current_log())
         });
         let (credential, is_current) = seen.await?.0;
         if credential.is_some() || is_current || tokio::time::Instant::now() >= until {
@@ -157,7 +157,7 @@ async fn offer(
     let file = opened.map_err(|problem| received.without_path(problem))?;
     let header = file.signed.header().map_err(Problem::refused)?;
     check_service(&node, caller, &header.service).await?;
-    if let Some(known) = look(&node, move |this, _| known(this.fleet(), &header)).await?.0 {
+    if let Some(known) = look(&node, move |this, _| known(this.cluster(), &header)).await?.0 {
         return Ok(Json(known));
     }
     let store = node.store();
@@ -168,9 +168,9 @@ async fn offer(
 
 /// Returns the registered release of the same version, if it has the same contents or is of the same commit. A build seldom gives
 /// the same bytes twice, and a CI system repeats a job to go back to its commit.
-fn known(fleet: &Fleet, new: &Header) -> Option<Offered> {
-    let release = fleet.release_called(&new.service, &new.version)?;
-    let old = &fleet.releases().get(&release)?.header;
+fn known(cluster: &ClusterState, new: &Header) -> Option<Offered> {
+    let release = cluster.find_release(&new.service, &new.version)?;
+    let old = &cluster.releases().get(&release)?.header;
     let commit = |header: &Header| {
         let origin = header.origin.as_ref().filter(|origin| !origin.is_modified);
         origin.map(|origin| origin.commit.clone())
@@ -238,7 +238,7 @@ async fn draft(
     let drafted = look(&node, move |this, _| {
         let found = view::find_release(this, &group, &release_name);
         let found = found.ok_or_else(|| format!("{group} has no release {release_name}"))?;
-        let release = this.fleet().releases().get(&found).map(|release| release.signed.clone());
+        let release = this.cluster().releases().get(&found).map(|release| release.signed.clone());
         let release = release.ok_or_else(|| format!("{group} has no release {release_name}"))?;
         let drafted = this.draft_deployment(random, group, found, no_error_guard, person);
         let statement = drafted.map_err(|error| error.to_string())?;
@@ -252,13 +252,13 @@ async fn order(
     State(node): Node,
     Extension(caller): From,
     Extension(limits): Extension<Limits>,
-    Body(order): Body<OutsideOrder>,
+    Body(order): Body<ExternallySignedCommand>,
 ) -> Reply<Accepted> {
     authorize(&node, caller).await?;
     let turn = limits.orders.take(caller.key).await?;
     // As with uploads, it does not help to hang up.
     let given = tokio::spawn(async move {
-        let accepted = operate(&node, Operation::Outside(order)).await;
+        let accepted = operate(&node, Operation::External(order)).await;
         turn.end_after(ORDER_EVERY);
         accepted
     });

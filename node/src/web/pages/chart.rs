@@ -1,6 +1,6 @@
 //! Chart of a version's requests over the time of a rollout. `page.css` has its looks, as the page allows no inline styles.
 
-use baton_rollout::agent::requests::RequestCount;
+use baton_rollout::agent::request_counts::RequestCount;
 use maud::{Markup, html};
 
 use baton_api::view::{VersionTraffic, span};

@@ -1,7 +1,7 @@
 //! Rollout under way, with the orders that fit, and releases that spread.
 
-use baton_rollout::fleet::command::Order;
-use baton_rollout::fleet::findings::GuardResult;
+use baton_rollout::cluster::command::RolloutOperation;
+use baton_rollout::cluster::observations::GuardResult;
 use maud::{Markup, html};
 
 use super::parts::{approval_badge, badge, time, with_commands};
@@ -62,7 +62,8 @@ fn state(view: &RolloutView) -> Markup {
 
 /// Returns the orders. One that approves comes first, and stands out.
 fn buttons(view: &RolloutView) -> Markup {
-    let approves = |action: &Action| view.awaits_approval && action.order == Order::Promote;
+    let approves =
+        |action: &Action| view.awaits_approval && action.order == RolloutOperation::Promote;
     let mut actions: Vec<&Action> = view.actions.iter().collect();
     actions.sort_by_key(|action| !approves(action));
     html! {
@@ -83,8 +84,8 @@ fn buttons(view: &RolloutView) -> Markup {
 /// Returns the label of a button, and the question that it asks. A promotion is named by what it does at this moment.
 fn words(view: &RolloutView, action: &Action) -> (&'static str, String) {
     let (label, joint) = match action.order {
-        Order::Promote if view.awaits_approval => ("Approve", "the"),
-        Order::Promote if view.arrived == view.total => ("End the watch", "of the"),
+        RolloutOperation::Promote if view.awaits_approval => ("Approve", "the"),
+        RolloutOperation::Promote if view.arrived == view.total => ("End the watch", "of the"),
         _ => (action.label(), "the"),
     };
     (label, format!("{label} {joint} {} on {}?", view.title(), view.group))

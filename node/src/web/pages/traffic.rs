@@ -1,6 +1,6 @@
 //! Numbers by which a person judges each version of a group.
 
-use baton_rollout::agent::requests::RequestCount;
+use baton_rollout::agent::request_counts::RequestCount;
 use maud::{Markup, html};
 
 use super::chart::{TimeAxis, chart, legend};
@@ -83,7 +83,7 @@ fn numbers(traffic: &VersionTraffic) -> Markup {
 }
 
 fn failures(count: RequestCount) -> String {
-    match (count.failed, 100.0 * count.share()) {
+    match (count.failed, 100.0 * count.failure_rate()) {
         (0, _) => "0".to_owned(),
         (failed, percent) if percent < 0.1 => format!("{failed} (under 0.1 %)"),
         (failed, percent) => format!("{failed} ({percent:.1} %)"),

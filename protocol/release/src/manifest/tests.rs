@@ -5,7 +5,7 @@ use crate::header::ReadHeader as _;
 use baton_base::id::Sequence;
 use baton_base::time::UnixTime;
 use baton_mesh::signed_header::SignedHeader;
-use baton_spec::service::{Drain, Probe, Readiness, Run};
+use baton_spec::service::{DrainSpec, ProcessSpec, Readiness, ReadinessProbe};
 
 fn dir(path: &str) -> ManifestEntry<String> {
     ManifestEntry { path: path.into(), kind: EntryKind::Dir { mode: 0o755 } }
@@ -24,25 +24,25 @@ fn link(path: &str, target: &str) -> ManifestEntry<String> {
 }
 
 fn verify(entries: Vec<ManifestEntry<String>>) -> Result<Manifest, ManifestError> {
-    let frame = codec::encode(&Unverified {
+    let frame = codec::encode(&UnverifiedManifest {
         params: ChunkParams::SMALL,
         service: None,
         entries,
         needs_case: false,
     });
-    Unverified::decode(&frame)?.verify()
+    UnverifiedManifest::decode(&frame)?.verify()
 }
 
 fn sample() -> Manifest {
     let service = ServiceSpec {
-        run: Run {
+        run: ProcessSpec {
             command: vec!["bin/web".into(), "--port=${port}".into()],
             env: [("RUST_LOG".into(), "info".into())].into(),
             stop_signal: Some(15),
             stop_timeout: Duration::from_secs(10),
         },
         ready: Readiness {
-            probe: Probe::Http("http://127.0.0.1:${port}/ready".into()),
+            probe: ReadinessProbe::Http("http://127.0.0.1:${port}/ready".into()),
             interval: Duration::from_secs(1),
             timeout: Duration::from_secs(2),
             deadline: Duration::from_secs(60),
@@ -50,7 +50,7 @@ fn sample() -> Manifest {
             pages: None,
             intended: Default::default(),
         },
-        drain: Drain {
+        drain: DrainSpec {
             listen: Some("127.0.0.1:${port}".into()),
             timeout: Duration::from_secs(30),
             balancer_delay: Duration::from_millis(2500),
@@ -83,12 +83,17 @@ fn sample() -> Manifest {
         file("empty-file", b""),
         link("latest", "bin/web"),
     ];
-    Unverified { params: ChunkParams::SMALL, service: Some(service), entries, needs_case: false }
-        .verify()
-        .unwrap()
+    UnverifiedManifest {
+        params: ChunkParams::SMALL,
+        service: Some(service),
+        entries,
+        needs_case: false,
+    }
+    .verify()
+    .unwrap()
 }
 
-fn header_of(manifest: &Manifest) -> Header {
+fn header_for(manifest: &Manifest) -> Header {
     Header {
         service: "web".parse().unwrap(),
         version: "1.2.3".parse().unwrap(),
@@ -96,7 +101,7 @@ fn header_of(manifest: &Manifest) -> Header {
         expires: Some(UnixTime(1_900_000_000)),
         manifest: manifest.to_frame().unwrap().1,
         size_bytes: manifest.size_bytes(),
-        files: manifest.files(),
+        files: manifest.file_count(),
         ready_path: None,
         is_grpc: false,
         has_once: false,
@@ -118,9 +123,9 @@ fn golden(text: &str) -> Vec<u8> {
 
 // Every later version must read, byte for byte, what an older baton signed and stored.
 #[test]
-fn the_forms_on_disk_and_wire_are_the_same_for_ever() {
+fn encoding_matches_the_golden_files() {
     let manifest = sample();
-    let header = header_of(&manifest);
+    let header = header_for(&manifest);
     let (frame, _) = manifest.to_frame().unwrap();
     let hex = |bytes: &[u8]| data_encoding::HEXLOWER.encode(bytes);
     let golden_frame = golden(include_str!("../../../golden/manifest.hex"));
@@ -129,28 +134,28 @@ fn the_forms_on_disk_and_wire_are_the_same_for_ever() {
     assert_eq!(hex(&codec::encode(&header)), hex(&golden_header));
     let signed = SignedHeader { bytes: golden_header, signatures: Vec::new() };
     assert_eq!(signed.header(), Ok(header.clone()));
-    assert_eq!(Manifest::of_header(&header, &golden_frame), Ok(manifest));
+    assert_eq!(Manifest::decode_for_header(&header, &golden_frame), Ok(manifest));
 }
 
 #[test]
-fn a_manifest_that_is_not_the_headers_is_refused() {
+fn manifest_that_does_not_match_its_header_is_rejected() {
     let manifest = sample();
-    let header = header_of(&manifest);
+    let header = header_for(&manifest);
     let (mut frame, _) = manifest.to_frame().unwrap();
     assert_eq!(header.check(), Ok(()));
-    assert_eq!(Manifest::of_header(&header, &frame[1..]), Err(ManifestError::OtherBytes));
+    assert_eq!(Manifest::decode_for_header(&header, &frame[1..]), Err(ManifestError::HashMismatch));
     let lying = Header { size_bytes: 4, ..header.clone() };
-    let refused = Manifest::of_header(&lying, &frame);
-    assert!(matches!(refused, Err(ManifestError::OtherSizes { header_bytes: 4, bytes: 3, .. })));
+    let refused = Manifest::decode_for_header(&lying, &frame);
+    assert!(matches!(refused, Err(ManifestError::SizeMismatch { header_bytes: 4, bytes: 3, .. })));
     *frame.last_mut().unwrap() ^= 1;
-    assert_eq!(Manifest::of_header(&header, &frame), Err(ManifestError::OtherBytes));
+    assert_eq!(Manifest::decode_for_header(&header, &frame), Err(ManifestError::HashMismatch));
     frame.push(0);
-    assert_eq!(Manifest::of_header(&header, &frame), Err(ManifestError::OtherBytes));
+    assert_eq!(Manifest::decode_for_header(&header, &frame), Err(ManifestError::HashMismatch));
 }
 
 #[test]
-fn a_header_that_asks_for_too_much_is_refused() {
-    let header = header_of(&sample());
+fn header_with_invalid_manifest_pieces_is_rejected() {
+    let header = header_for(&sample());
     let with = |manifest| Header { manifest, ..header.clone() }.check().is_err();
     let piece = header.manifest[0];
     assert!(with(vec![]));
@@ -168,7 +173,7 @@ fn paths_that_leave_the_tree_are_refused() {
 }
 
 #[test]
-fn doubles_disorder_and_unmarked_case_clashes_are_refused() {
+fn duplicate_unsorted_and_case_clashing_paths_are_rejected() {
     let doubled = verify(vec![file("a", b"1"), file("a", b"2")]);
     assert_eq!(doubled, Err(ManifestError::Order("a".parse().unwrap())));
     assert!(matches!(verify(vec![dir("b"), dir("a")]), Err(ManifestError::Order(_))));
@@ -214,7 +219,7 @@ fn sizes_must_add_up() {
 }
 
 #[test]
-fn links_inside_the_tree_are_taken() {
+fn links_inside_the_tree_are_accepted() {
     let entries = vec![
         dir("a"),
         link("a/self", "."),
@@ -247,7 +252,7 @@ fn links_that_lead_out_together_are_refused() {
 }
 
 #[test]
-fn links_without_end_are_refused() {
+fn link_loops_are_rejected() {
     let refused = verify(vec![link("a", "b"), link("b", "a")]);
     assert!(matches!(refused, Err(ManifestError::LinkLoop { .. })));
     let knot = |i: usize| link(&format!("k{i:02}"), &format!("k{:02}/", i + 1).repeat(200));
@@ -263,10 +268,10 @@ fn a_chunk_is_listed_once_where_it_first_occurs() {
 }
 
 #[test]
-fn pieces_and_places_cover_the_whole() {
+fn pieces_and_chunk_locations_cover_all_bytes() {
     let manifest = verify(vec![file("a", b"1"), file("b", b"2"), file("c", b"1")]).unwrap();
-    let place = |entry| ChunkPlace { entry, offset: 0 };
-    assert_eq!(manifest.places(), [vec![place(0), place(2)], vec![place(1)]]);
+    let place = |entry| ChunkLocation { entry, offset: 0 };
+    assert_eq!(manifest.chunk_locations(), [vec![place(0), place(2)], vec![place(1)]]);
     let frame = manifest.encode();
     assert_eq!(Manifest::decode(&frame).as_ref(), Ok(&manifest));
     let noise: Vec<u8> = (0..400_000u32).map(|i| (i.wrapping_mul(i) >> 7) as u8).collect();
@@ -281,7 +286,7 @@ fn pieces_and_places_cover_the_whole() {
 
 proptest::proptest! {
     #[test]
-    fn damaged_manifests_are_read_or_refused(at: usize, byte: u8, cut: usize) {
+    fn damaged_manifests_cause_no_panic(at: usize, byte: u8, cut: usize) {
         let mut frame = sample().encode();
         let at = at % frame.len();
         frame[at] = byte;
@@ -295,20 +300,20 @@ fn a_service_definition_that_would_harm_a_node_is_refused() {
     let with = |change: fn(&mut ServiceSpec)| {
         let mut manifest = sample();
         change(manifest.service.as_mut().unwrap());
-        Unverified::decode(&manifest.to_frame().unwrap().0).unwrap().verify()
+        UnverifiedManifest::decode(&manifest.to_frame().unwrap().0).unwrap().verify()
     };
     assert!(with(|_| {}).is_ok());
     let endless = with(|spec| spec.ready.interval = Duration::MAX);
     assert!(matches!(endless, Err(ManifestError::Service(_))));
-    let lines = with(|spec| spec.ready.probe = Probe::Http("http://a/\nserver x".into()));
+    let lines = with(|spec| spec.ready.probe = ReadinessProbe::Http("http://a/\nserver x".into()));
     assert!(matches!(lines, Err(ManifestError::Service(_))));
 }
 
 #[test]
-fn names_that_differ_only_in_case_need_the_fourth_level() {
+fn names_that_differ_only_in_case_need_level_4() {
     let level = |names: [&str; 2]| {
-        let entries = names.map(|it| ManifestEntry {
-            path: it.parse().unwrap(),
+        let entries = names.map(|name| ManifestEntry {
+            path: name.parse().unwrap(),
             kind: EntryKind::Dir { mode: 0o755 },
         });
         let frame =

@@ -25,10 +25,10 @@ pub fn verify(
     }
     let (publisher, portion) = (known.newest(&credential), codec::decode::<Portion>(bytes).ok()?);
     release::check(publisher, &portion.service).ok()?;
-    let is_sound = (1..=CHUNKS_MAX).contains(&portion.chunks.len())
-        && portion.chunks.iter().all(|it| (1..=CHUNK_BYTES_MAX).contains(&(it.len as usize)))
+    let is_within_limits = (1..=CHUNKS_MAX).contains(&portion.chunks.len())
+        && portion.chunks.iter().all(|chunk| (1..=CHUNK_BYTES_MAX).contains(&(chunk.len as usize)))
         && portion.offset.checked_add(portion.cost()).is_some();
-    (is_sound && !publisher.is_expired_at(now)).then_some(portion)
+    (is_within_limits && !publisher.is_expired_at(now)).then_some(portion)
 }
 
 /// Returns the signed form of a portion.
@@ -51,8 +51,8 @@ mod tests {
         let signer = |root, rights, expires| {
             Signer::issue(root, key.clone(), "ci".parse().unwrap(), rights, expires)
         };
-        let read = |it: &SignedPortion| {
-            verify(it, MeshId(root.public()), &KnownCredentials::default(), UnixTime(100))
+        let read = |offered: &SignedPortion| {
+            verify(offered, MeshId(root.public()), &KnownCredentials::default(), UnixTime(100))
         };
         let (seed, service, chunks) =
             (NodeId([1; 32]), "web".parse().unwrap(), vec![ChunkRef::from_bytes(b"a")]);

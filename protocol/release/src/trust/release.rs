@@ -117,7 +117,9 @@ pub fn verify(
     let header = signed.header()?;
     let mut error = ReleaseError::Unsigned;
     for signature in &signed.signatures {
-        let Some(credential) = signer(&signed.bytes, signature, mesh) else { continue };
+        let Some(credential) = verified_credential(&signed.bytes, signature, mesh) else {
+            continue;
+        };
         let publisher = known.newest(&credential);
         match check(publisher, &header.service) {
             Ok(()) => return Ok(TrustedRelease { header, publisher: publisher.clone() }),
@@ -144,7 +146,11 @@ pub fn check(credential: &Credential, service: &ServiceName) -> Result<(), Relea
 }
 
 /// Returns the credential of the publisher that signed `bytes`, if the whole chain is valid.
-fn signer(bytes: &[u8], signature: &ReleaseSignature, mesh: MeshId) -> Option<Credential> {
+fn verified_credential(
+    bytes: &[u8],
+    signature: &ReleaseSignature,
+    mesh: MeshId,
+) -> Option<Credential> {
     let credential = signature.credential.verify(mesh).ok()?;
     let key = &credential.key.0;
     if !mutant::active(Mutant::SignatureUnchecked) {
@@ -196,18 +202,18 @@ mod tests {
         MeshId(root().public())
     }
 
-    fn signer_of(root: &SecretKey, n: u8, services: Scope<ServiceName>) -> Signer {
+    fn signer_for(root: &SecretKey, n: u8, services: Scope<ServiceName>) -> Signer {
         let (key, name) = (SecretKey::from_seed([n; 32]), format!("key{n}").parse().unwrap());
         Signer::issue(root, key, name, Rights::for_releases(services), None)
     }
 
     fn publisher(n: u8) -> Signer {
-        signer_of(&root(), n, Scope::All)
+        signer_for(&root(), n, Scope::All)
     }
 
     /// Returns a publisher that the root key of another mesh has appointed.
     fn stranger() -> Signer {
-        signer_of(&SecretKey::from_seed([8; 32]), 2, Scope::All)
+        signer_for(&SecretKey::from_seed([8; 32]), 2, Scope::All)
     }
 
     fn only(service: &str) -> Scope<ServiceName> {
@@ -219,15 +225,15 @@ mod tests {
     }
 
     #[test]
-    fn a_release_of_a_publisher_is_read() {
+    fn release_signed_by_a_publisher_is_accepted() {
         for services in [Scope::All, only("web")] {
-            let signed = signer_of(&root(), 1, services).sign(&header("web"));
+            let signed = signer_for(&root(), 1, services).sign(&header("web"));
             assert_eq!(verified(&signed), Ok(header("web")));
         }
     }
 
     #[test]
-    fn signatures_of_strangers_count_nothing_and_do_no_harm() {
+    fn signatures_from_another_mesh_are_ignored() {
         let mut signed = stranger().sign(&header("web"));
         assert_eq!(verified(&signed), Err(ReleaseError::Unsigned));
         signed.signatures.extend(publisher(1).sign(&header("web")).signatures);
@@ -236,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_release_of_another_service_is_refused() {
-        let signed = signer_of(&root(), 1, only("web")).sign(&header("billing"));
+        let signed = signer_for(&root(), 1, only("web")).sign(&header("billing"));
         let error = verified(&signed).unwrap_err().to_string();
         assert!(error.starts_with("the key key1 may sign releases of web, and not of billing"));
     }
@@ -271,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_signatures_are_not_looked_at() {
+    fn release_with_too_many_signatures_is_rejected() {
         let mut signed = publisher(1).sign(&header("web"));
         let signature = signed.signatures[0].clone();
         signed.signatures.extend(vec![signature; SIGNATURES_MAX]);
@@ -279,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_header_is_not_read() {
+    fn oversized_header_is_rejected() {
         let bytes = vec![1; HEADER_BYTES_MAX + 1];
         let signed = SignedHeader { bytes, signatures: Vec::new() };
         assert_eq!(verified(&signed), Err(ReleaseError::TooLarge(HEADER_BYTES_MAX + 1)));
@@ -306,7 +312,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn noise_is_an_error(bytes: Vec<u8>, credential: Vec<u8>, noise: Vec<u8>) {
+        fn random_bytes_are_rejected(bytes: Vec<u8>, credential: Vec<u8>, noise: Vec<u8>) {
             let [by_root, by_publisher] = [0, 1].map(|_| Signature(noise.clone()));
             let credential = SignedCredential { bytes: credential, by_root };
             let signed = SignedHeader { bytes, signatures: vec![ReleaseSignature { credential, by_publisher }] };

@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::requests::RequestCount;
+use crate::agent::request_counts::RequestCount;
 use crate::agent::routes::RouteCount;
-use crate::fleet::canary::Weight;
+use crate::cluster::canary::Weight;
 use crate::slot::{ServerName, Slot};
 use baton_base::codec::{Field, Variant};
 use baton_base::id::Round;
 use baton_base::mutant::{self, Mutant};
 
 /// Beginning of [`Weighting::Ignored::algorithm`] if the balancer is nginx.
-pub const OF_NGINX: &str = "nginx ";
+pub const NGINX_ALGORITHM_PREFIX: &str = "nginx ";
 
 /// Status of one balancer for one group, as read by the node beside it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BalancerStatus {
     /// State of each server, by its name. The balancer sends nothing to other instances.
-    Seen(BTreeMap<ServerName, Server>),
+    Seen(BTreeMap<ServerName, BackendServer>),
     /// The balancer cannot be read.
     Unreadable {
         /// Cause.
@@ -39,7 +39,7 @@ pub struct BalancerReading {
 
 /// State of one server in a load balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Server {
+pub struct BackendServer {
     /// Whether the balancer sends new requests.
     pub sends: bool,
     /// Whether the balancer sends the requests of clients that a cookie binds to the server. A weight of 0 does not end that.
@@ -53,7 +53,7 @@ pub struct Server {
     /// State as the balancer names it, such as `UP` or `MAINT`.
     pub state: String,
     /// Connection from the balancer to the node's agent-check.
-    pub agent: AgentLink,
+    pub agent: AgentCheckState,
     /// Requests since the balancer has loaded its configuration; `None` if it forwards only TCP, and sees no answers.
     #[serde(with = "Field::<4>")]
     pub requests: Option<RequestCount>,
@@ -77,9 +77,9 @@ pub struct Server {
     pub stalled: Option<u32>,
 }
 
-impl Server {
+impl BackendServer {
     /// Returns the words that name the address after the server's name, as " at 10.0.0.2"; none if it is unknown.
-    pub fn at(&self) -> String {
+    pub fn address_suffix(&self) -> String {
         self.address.map(|it| format!(" at {}", it.ip())).unwrap_or_default()
     }
 
@@ -92,7 +92,7 @@ impl Server {
             weighting: Weighting::Exact(Weight::FULL),
             sessions: 0,
             state: "UP".to_owned(),
-            agent: AgentLink::Works,
+            agent: AgentCheckState::Works,
             requests: None,
             has_http_check: false,
             waiting: 0,
@@ -123,7 +123,7 @@ pub enum Weighting {
 
 /// Connection from a balancer to a node's agent-check. Without it, the balancer still sends during a drain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum AgentLink {
+pub enum AgentCheckState {
     /// The connection works, or no problem is known.
     #[default]
     Works,
@@ -135,7 +135,7 @@ pub enum AgentLink {
 
 /// Traffic to an instance from all balancers of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Traffic {
+pub enum InstanceTraffic {
     /// No balancer was seen to send, and at least one is unknown.
     Unknown,
     /// Every balancer sends to the node.
@@ -160,32 +160,32 @@ pub enum Traffic {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrafficUpdate {
     /// Traffic from the balancers to each slot.
-    pub traffic: [Traffic; 2],
+    pub traffic: [InstanceTraffic; 2],
     /// Oldest round among the readings. The holder accepts only a later round than the last one in which it had been
     /// asked when it instructed its balancer.
     pub round: Round,
     /// Worst agent-check connection of the balancers that send.
-    pub agent: AgentLink,
+    pub agent: AgentCheckState,
 }
 
 impl TrafficUpdate {
     /// Returns the traffic to one slot.
-    pub fn to(self, slot: Slot) -> Traffic {
+    pub fn for_slot(self, slot: Slot) -> InstanceTraffic {
         slot.pick(self.traffic)
     }
 
     /// Returns whether no balancer sends to either slot.
     pub fn is_cut_off(self) -> bool {
-        self.traffic.iter().all(|it| matches!(it, Traffic::Nowhere { .. }))
+        self.traffic.iter().all(|it| matches!(it, InstanceTraffic::Nowhere { .. }))
     }
 }
 
 /// Counters for one instance over several balancers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ServerCounters {
-    agent: AgentLink,
+    agent: AgentCheckState,
     sending: usize,
-    silent: usize,
+    not_sending: usize,
     sticky: bool,
     unknown: usize,
     sessions: u32,
@@ -205,7 +205,7 @@ impl ServerCounters {
                 self.agent = self.agent.max(server.agent);
             }
             server => {
-                self.silent += 1;
+                self.not_sending += 1;
                 self.sticky |= server.is_some_and(|server| server.sticky);
                 let sessions = server.map_or(0, |server| server.sessions);
                 self.sessions = self.sessions.saturating_add(sessions);
@@ -215,18 +215,22 @@ impl ServerCounters {
     }
 
     /// Returns the worst agent-check connection of the balancers that send.
-    pub fn agent(self) -> AgentLink {
+    pub fn agent(self) -> AgentCheckState {
         self.agent
     }
 
     /// Returns the summary.
-    pub fn traffic(self) -> Traffic {
-        match (self.sending, self.silent + self.unknown, self.unknown) {
-            (0, _, _) if self.sticky && !mutant::active(Mutant::CookiesIgnored) => Traffic::Sticky,
-            (0, _, 0) => Traffic::Nowhere { sessions: self.sessions, waiting: self.waiting },
-            (0, _, _) => Traffic::Unknown,
-            (_, 0, _) => Traffic::Everywhere,
-            _ => Traffic::Somewhere,
+    pub fn traffic(self) -> InstanceTraffic {
+        match (self.sending, self.not_sending + self.unknown, self.unknown) {
+            (0, _, _) if self.sticky && !mutant::active(Mutant::CookiesIgnored) => {
+                InstanceTraffic::Sticky
+            }
+            (0, _, 0) => {
+                InstanceTraffic::Nowhere { sessions: self.sessions, waiting: self.waiting }
+            }
+            (0, _, _) => InstanceTraffic::Unknown,
+            (_, 0, _) => InstanceTraffic::Everywhere,
+            _ => InstanceTraffic::Somewhere,
         }
     }
 }
@@ -235,30 +239,33 @@ impl ServerCounters {
 mod tests {
     use super::*;
 
-    fn traffic(statuses: &[Option<BalancerStatus>]) -> Traffic {
+    fn traffic(statuses: &[Option<BalancerStatus>]) -> InstanceTraffic {
         let (mut counters, node) = (ServerCounters::default(), "web1".parse().unwrap());
         statuses.iter().for_each(|status| counters.add(status.as_ref(), &node));
         counters.traffic()
     }
 
-    fn seen(sends: bool, sessions: u32) -> Option<BalancerStatus> {
-        let server = Server { sends, sessions, ..Server::up() };
+    fn status(sends: bool, sessions: u32) -> Option<BalancerStatus> {
+        let server = BackendServer { sends, sessions, ..BackendServer::up() };
         Some(BalancerStatus::Seen([("web1".parse().unwrap(), server)].into()))
     }
 
     #[test]
-    fn all_must_send_or_none_and_none_may_be_unknown() {
+    fn traffic_is_everywhere_or_nowhere_only_if_all_balancers_agree() {
         let unreadable = Some(BalancerStatus::Unreadable { reason: "refused".into() });
         let without_it = Some(BalancerStatus::Seen(BTreeMap::new()));
         for (statuses, expected) in [
-            (vec![seen(true, 3)], Traffic::Everywhere),
-            (vec![seen(true, 3), seen(true, 0)], Traffic::Everywhere),
-            (vec![seen(true, 0), seen(false, 0)], Traffic::Somewhere),
-            (vec![seen(true, 0), None], Traffic::Somewhere),
-            (vec![seen(false, 2), seen(false, 1)], Traffic::Nowhere { sessions: 3, waiting: 0 }),
-            (vec![without_it], Traffic::Nowhere { sessions: 0, waiting: 0 }),
-            (vec![seen(false, 0), None], Traffic::Unknown),
-            (vec![unreadable], Traffic::Unknown),
+            (vec![status(true, 3)], InstanceTraffic::Everywhere),
+            (vec![status(true, 3), status(true, 0)], InstanceTraffic::Everywhere),
+            (vec![status(true, 0), status(false, 0)], InstanceTraffic::Somewhere),
+            (vec![status(true, 0), None], InstanceTraffic::Somewhere),
+            (
+                vec![status(false, 2), status(false, 1)],
+                InstanceTraffic::Nowhere { sessions: 3, waiting: 0 },
+            ),
+            (vec![without_it], InstanceTraffic::Nowhere { sessions: 0, waiting: 0 }),
+            (vec![status(false, 0), None], InstanceTraffic::Unknown),
+            (vec![unreadable], InstanceTraffic::Unknown),
         ] {
             assert_eq!(traffic(&statuses), expected, "{statuses:?}");
         }

@@ -2,18 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::balancers::Urgency;
+use crate::cluster::balancers::Urgency;
 use baton_base::time::UnixTime;
 
 const HOUR: u64 = 3_600;
 const DAY: u64 = 24 * HOUR;
 
 /// Attempts for one domain within an hour. Let's Encrypt allows five failures, and certbot's own timer may need one.
-pub const ATTEMPTS_AN_HOUR_MAX: usize = 4;
+pub const ATTEMPTS_PER_HOUR_MAX: usize = 4;
 
 /// Seconds after the first failure. Each further one makes the pause four times as long, up to the longest.
-const FIRST_PAUSE: u64 = 60;
-const LONGEST_PAUSE: u64 = 6 * HOUR;
+const FIRST_RETRY_SECS: u64 = 60;
+const RETRY_SECS_MAX: u64 = 6 * HOUR;
 
 /// Days before the end from which even a certificate that lasts for years is overdue.
 pub const OVERDUE_DAYS_MAX: u64 = 21;
@@ -42,7 +42,7 @@ impl Validity {
 
 /// Place to which a domain leads, as the balancer sees it. Of several addresses, the greatest value counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lead {
+pub enum DomainTarget {
     /// The domain has no address.
     Nowhere,
     /// The address takes no connection from here. The authority may get through, as behind NAT.
@@ -55,40 +55,40 @@ pub enum Lead {
 
 /// Attempts to get a certificate. Each is stored before it begins, so that no restart escapes the authority's limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attempts {
+pub struct CertificateAttempts {
     /// Times of the last ones, the oldest first.
     recent: Vec<UnixTime>,
     /// Number of those since anything has changed.
     streak: u32,
 }
 
-impl Attempts {
+impl CertificateAttempts {
     /// Returns whether the authority is to be asked now.
-    pub fn is_due(&self, now: UnixTime, lead: Lead) -> bool {
+    pub fn is_due(&self, now: UnixTime, target: DomainTarget) -> bool {
         // A clock that was set back must not put off all attempts.
         let age = |at: &UnixTime| now.0.abs_diff(at.0);
         let pause = self.streak.checked_sub(1).map_or(0, |failures| {
-            FIRST_PAUSE.saturating_mul(4_u64.saturating_pow(failures)).min(LONGEST_PAUSE)
+            FIRST_RETRY_SECS.saturating_mul(4_u64.saturating_pow(failures)).min(RETRY_SECS_MAX)
         });
-        let allowed = match lead {
-            Lead::Here => ATTEMPTS_AN_HOUR_MAX,
+        let allowed = match target {
+            DomainTarget::Here => ATTEMPTS_PER_HOUR_MAX,
             // The others are kept for the moment at which a person has mended the cause.
-            Lead::Unreachable => ATTEMPTS_AN_HOUR_MAX / 2,
-            Lead::Nowhere | Lead::Elsewhere => 0,
+            DomainTarget::Unreachable => ATTEMPTS_PER_HOUR_MAX / 2,
+            DomainTarget::Nowhere | DomainTarget::Elsewhere => 0,
         };
         self.recent.iter().filter(|it| age(it) < HOUR).count() < allowed
             && self.recent.last().is_none_or(|it| age(it) >= pause)
     }
 
     /// Counts an attempt.
-    pub fn begin(&mut self, now: UnixTime) {
+    pub fn record(&mut self, now: UnixTime) {
         self.recent.push(now);
-        self.recent.drain(..self.recent.len().saturating_sub(ATTEMPTS_AN_HOUR_MAX));
+        self.recent.drain(..self.recent.len().saturating_sub(ATTEMPTS_PER_HOUR_MAX));
         self.streak = self.streak.saturating_add(1);
     }
 
     /// Ends the pause: an attempt has succeeded, a person has asked again, or the domain has come to lead here.
-    pub fn hurry(&mut self) {
+    pub fn reset_backoff(&mut self) {
         self.streak = 0;
     }
 }
@@ -98,36 +98,39 @@ mod tests {
     use super::*;
 
     /// Returns the minutes of the attempts in two days, all of which fail.
-    fn minutes(lead: Lead, is_hurried: bool) -> Vec<u64> {
-        let mut attempts = Attempts::default();
+    fn minutes(target: DomainTarget, is_hurried: bool) -> Vec<u64> {
+        let mut attempts = CertificateAttempts::default();
         let is_made = |minute: &u64| {
             let now = UnixTime(DAY + minute * 60);
             if is_hurried {
-                attempts.hurry();
+                attempts.reset_backoff();
             }
-            attempts.is_due(now, lead).then(|| attempts.begin(now)).is_some()
+            attempts.is_due(now, target).then(|| attempts.record(now)).is_some()
         };
         (0..2 * 24 * 60).filter(is_made).collect()
     }
 
     #[test]
-    fn failures_are_repeated_after_growing_pauses() {
-        assert_eq!(minutes(Lead::Here, false)[..8], [0, 1, 5, 21, 85, 341, 701, 1061]);
+    fn failed_attempts_back_off() {
+        assert_eq!(minutes(DomainTarget::Here, false)[..8], [0, 1, 5, 21, 85, 341, 701, 1061]);
     }
 
     #[test]
-    fn a_person_who_asks_every_minute_stays_below_five_failures_an_hour() {
-        let made = minutes(Lead::Here, true);
+    fn manual_retries_stay_below_five_failures_per_hour() {
+        let made = minutes(DomainTarget::Here, true);
         assert!(made.len() > 100 && made.windows(5).all(|it| it[4] - it[0] >= 60), "{made:?}");
     }
 
     #[test]
-    fn the_authority_is_not_asked_for_a_domain_that_leads_to_others() {
-        assert_eq!([minutes(Lead::Nowhere, true), minutes(Lead::Elsewhere, true)], [[0; 0]; 2]);
+    fn no_certificate_is_requested_for_a_domain_that_points_elsewhere() {
+        assert_eq!(
+            [minutes(DomainTarget::Nowhere, true), minutes(DomainTarget::Elsewhere, true)],
+            [[0; 0]; 2]
+        );
     }
 
     #[test]
-    fn a_renewal_is_overdue_after_certbot_has_had_its_days_and_long_before_the_end() {
+    fn renewal_is_overdue_after_certbot_should_have_run_and_before_expiry() {
         for (days, left, expected) in [
             (90, 22, None),
             (90, 21, Some(Urgency::Overdue)),

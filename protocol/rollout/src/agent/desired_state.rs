@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::agent::controller::{Access, Assignment, HeldPermit};
+use crate::agent::controller::{Assignment, HeldPermit, VariableAccess};
 use crate::agent::gates::GatedStages;
 use crate::agent::maintenance::HeldMaintenance;
-use crate::agent::retention::History;
+use crate::agent::retention::ReleaseHistory;
 use crate::agent::task::HeldTask;
 use crate::agent::visit::VisitRule;
-use crate::agent::worker_orders::{Orders, WorkerOrder};
-use crate::fleet::Fleet;
-use crate::fleet::group::{Group, GroupMember, Standing};
-use crate::fleet::job::{OpenRun, RunId};
-use crate::fleet::maintenance::Maintenance;
-use crate::fleet::permit::{Permit, RolloutStep};
-use crate::fleet::rollout::Rollout;
+use crate::agent::worker_limits::{WorkerLimits, WorkerLimitsByGroup};
+use crate::cluster::ClusterState;
+use crate::cluster::group::{Group, GroupMember, MemberState};
+use crate::cluster::job::{OpenRun, RunId};
+use crate::cluster::maintenance::Maintenance;
+use crate::cluster::permit::{Permit, RolloutStep};
+use crate::cluster::rollout::Rollout;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Incarnation, NodeId, PermitId, ReleaseId};
 use baton_base::level::Level;
@@ -43,103 +43,109 @@ pub struct DesiredState {
     /// Removed groups whose services the node must stop.
     pub removed: BTreeSet<GroupName>,
     /// Releases that each of these groups has had. The newest of the same services are fetched in advance.
-    pub histories: BTreeMap<GroupName, History>,
+    pub histories: BTreeMap<GroupName, ReleaseHistory>,
     /// Releases that these groups run, roll out or may go back to.
-    pub wanted: BTreeMap<ReleaseId, SignedHeader>,
+    pub required: BTreeMap<ReleaseId, SignedHeader>,
     /// Releases from before this log. The node keeps those that it has, and gives them their new signatures.
     pub inherited: BTreeMap<ReleaseId, SignedHeader>,
     /// Stages whose gates are to be measured, if the node can measure any.
     pub gated: GatedStages,
     /// Limits for the workers of each group.
-    pub workers: Orders,
+    pub workers: WorkerLimitsByGroup,
 }
 
 impl DesiredState {
     /// Extracts the state that concerns `node`.
-    pub fn of(fleet: &Fleet, node: NodeId) -> Self {
-        let incarnation = fleet.members().get(&node).map(|it| it.incarnation);
-        let maintenance = fleet.permit_of(node).and_then(|permit| {
+    pub fn for_node(cluster: &ClusterState, node: NodeId) -> Self {
+        let incarnation = cluster.members().get(&node).map(|it| it.incarnation);
+        let maintenance = cluster.permit_of(node).and_then(|permit| {
             let is_upgrade = permit.maintenance()?.is_upgrade();
             let Maintenance { state, ill_in, .. } = permit.maintenance()?.clone();
             Some(HeldMaintenance {
                 permit: permit.id,
                 phase: permit.phase,
                 state,
-                ill_in,
+                unhealthy_in: ill_in,
                 is_upgrade,
             })
         });
-        let task = fleet.permits_of(node).find_map(|permit| {
+        let task = cluster.permits_of(node).find_map(|permit| {
             Some(HeldTask { permit: permit.id, phase: permit.phase, run: permit.task()?.clone() })
         });
         let mut desired =
-            Self { incarnation, level: fleet.level(), maintenance, ..Self::default() };
-        desired.runs = fleet.open_runs().filter(|(_, run)| run.node == node).collect_map();
+            Self { incarnation, level: cluster.level(), maintenance, ..Self::default() };
+        desired.runs = cluster.open_runs().filter(|(_, run)| run.node == node).collect_map();
         let of_runs = desired.runs.values().map(|run| run.release);
         let in_use = of_runs.chain(task.as_ref().map(|task| task.run.release));
-        let signed = |id| Some((id, fleet.releases().get(&id)?.signed.clone()));
-        desired.wanted = in_use.filter_map(signed).collect_map();
-        let removed = fleet.uncleared_groups().filter(|(_, left)| left.contains(&node));
+        let signed = |id| Some((id, cluster.releases().get(&id)?.signed.clone()));
+        desired.required = in_use.filter_map(signed).collect_map();
+        let removed = cluster.pending_group_removals().filter(|(_, left)| left.contains(&node));
         desired.removed = removed.map(|(name, _)| name.clone()).collect_set();
-        desired.abandoned = fleet.abandoned().to_vec();
+        desired.abandoned = cluster.abandoned().to_vec();
         desired.task = task;
-        desired.inherited = fleet.inherited().map(|(id, it)| (id, it.signed.clone())).collect_map();
-        desired.workers =
-            desired.removed.iter().map(|name| (name.clone(), WorkerOrder::default())).collect_map();
-        for (name, group) in fleet.groups() {
-            desired.workers.extend(WorkerOrder::of(group, node).map(|order| (name.clone(), order)));
+        desired.inherited =
+            cluster.inherited().map(|(id, it)| (id, it.signed.clone())).collect_map();
+        desired.workers = desired
+            .removed
+            .iter()
+            .map(|name| (name.clone(), WorkerLimits::default()))
+            .collect_map();
+        for (name, group) in cluster.groups() {
+            desired
+                .workers
+                .extend(WorkerLimits::for_node(group, node).map(|order| (name.clone(), order)));
             for job in group.timetable.jobs.values() {
                 desired.interrupted.extend(job.interrupted_on(node).map(|due| job.id(name, due)));
             }
             if let Some(member) = group.members.get(&node) {
-                desired.add(fleet, (name, group), (node, member));
+                desired.add_group(cluster, (name, group), (node, member));
             }
         }
         desired
     }
 
     /// Returns the releases that the node is to start, each with its permit. A new member needs none, and one that waits for its turn has none yet.
-    pub(super) fn starts(&self) -> BTreeSet<(Option<PermitId>, ReleaseId)> {
-        let start = |it: &Assignment| match &it.held {
+    pub(super) fn pending_starts(&self) -> BTreeSet<(Option<PermitId>, ReleaseId)> {
+        let start = |assignment: &Assignment| match &assignment.held {
             Some(held) => Some((Some(held.id), held.release)),
-            None => it
+            None => assignment
                 .installable
-                .filter(|_| it.standing == Standing::New)
-                .or(it.upcoming)
+                .filter(|_| assignment.member_state == MemberState::New)
+                .or(assignment.upcoming)
                 .map(|it| (None, it)),
         };
         let task = self.task.as_ref().map(|task| (Some(task.permit), task.run.release));
         self.assignments.values().filter_map(start).chain(task).collect_set()
     }
 
-    fn add(
+    fn add_group(
         &mut self,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         (name, group): (&GroupName, &Group),
         (node, member): (NodeId, &GroupMember),
     ) {
-        let permit = fleet.permit_in(name, node);
+        let permit = cluster.permit_in(name, node);
         let held = permit.and_then(|permit| Some((permit, permit.step()?)));
         let held = held.filter(|(_, step)| step.group == *name);
         let assignment = Assignment {
-            standing: member.standing,
+            member_state: member.standing,
             installable: group.installable(),
-            wanted: fleet.wanted_release(name, node),
+            catch_up_release: cluster.desired_release(name, node),
             target: group.active().and_then(Rollout::target),
-            upcoming: upcoming(fleet, (name, group), member)
+            upcoming: upcoming_release(cluster, (name, group), member)
                 .filter(|_| held.is_none() && permit.is_none_or(|own| own.task().is_none())),
             last_rollout: group.last_rollout(),
-            min_healthy: fleet.min_healthy(group),
-            goes_back: fleet.is_on_way_back(group),
-            shares_failures: fleet.level() >= Level::FOURTH && group.members.len() > 1,
-            is_last: is_last(fleet, group, node),
+            min_healthy: cluster.min_healthy(group),
+            is_rollback: cluster.uses_rollback_rule(group),
+            shares_failures: cluster.level() >= Level::FOURTH && group.members.len() > 1,
+            is_last_server: is_last_server(cluster, group, node),
             attempt: group.active().map(|active| (active.id, active.resumed)),
             held: held.map(|(permit, step)| held_permit(group, permit, step)),
             watched: group.is_watched(),
-            is_behind: group.behind().is_some(),
+            has_external_balancer: group.external_balancer().is_some(),
             is_retry: group.is_retrying(),
             may_be_down: group.policy.max_unavailable.allow_downtime
-                || (group.has_consent(fleet.level()) && group.counted().count() == 1),
+                || (group.has_downtime_consent(cluster.level()) && group.counted().count() == 1),
             has_hooks: false,
             mixes_files: group.members.len() > 1
                 && (!group.has_balancer_site() || group.switches_files),
@@ -147,66 +153,69 @@ impl DesiredState {
             persist: Vec::new(),
             side_by_side: None,
             moving_slots: [false; 2],
-            loses_second: group
+            loses_second_port: group
                 .settings
                 .definition
                 .as_ref()
                 .is_some_and(|definition| definition.layout.second_port.is_none()),
-            leaves: group.lets_leave(node),
+            leaves_group: group.is_draining_to_leave(node),
             running: member.running,
             standby: group.standby(),
-            assets_of: group.active().and_then(|rollout| fleet.assets_to_share(rollout)),
+            assets_of: group.active().and_then(|rollout| cluster.assets_to_share(rollout)),
             canary: group.canary_stage(),
             outdated: member.outdated.clone(),
-            settings: fleet.wanted_settings(name, node),
-            access: match group.settings.is_open_to(node) {
-                true => fleet.lack(group, node).map_or(Access::Open, Access::Held),
-                false if fleet.may_read(name, node) => Access::Awaited,
-                false => Access::Denied,
+            settings: cluster.desired_settings(name, node),
+            access: match group.settings.is_readable_by(node) {
+                true => cluster
+                    .inconsistency(group, node)
+                    .map_or(VariableAccess::Open, VariableAccess::Blocked),
+                false if cluster.may_read(name, node) => VariableAccess::Awaited,
+                false => VariableAccess::Denied,
             },
-            visit: visit_rule(fleet, group, held.map(|(permit, _)| permit)),
+            visit: visit_rule(cluster, group, held.map(|(permit, _)| permit)),
             site: group.rollouts.iter().rev().find_map(|it| it.findings.site.clone()),
         };
         let active = group.active();
         let of_rollout = active.map(|it| [Some(it.release), it.previous]).into_iter().flatten();
         let all = of_rollout.chain([group.stable, held.map(|(_, step)| step.release)]);
         for id in all.flatten() {
-            if let Some(release) = fleet.releases().get(&id) {
-                self.wanted.insert(id, release.signed.clone());
+            if let Some(release) = cluster.releases().get(&id) {
+                self.required.insert(id, release.signed.clone());
             }
         }
         self.assignments.insert(name.clone(), assignment);
         // Until its first rollout, a group is assumed to run the service of the same name.
         let service = group.service.clone().or_else(|| name.as_str().parse().ok());
-        let history = service.map(|service| (name.clone(), History::of(group, service)));
+        let history =
+            service.map(|service| (name.clone(), ReleaseHistory::for_group(group, service)));
         self.histories.extend(history);
     }
 }
 
 /// Returns whether all other members are new, absent or in maintenance (rule Last server of `docs/safety.md`).
-fn is_last(fleet: &Fleet, group: &Group, node: NodeId) -> bool {
+fn is_last_server(cluster: &ClusterState, group: &Group, node: NodeId) -> bool {
     let may_serve = |(other, member): (&NodeId, &GroupMember)| {
         *other != node
-            && matches!(member.standing, Standing::Counted | Standing::Quarantined)
-            && !fleet
+            && matches!(member.standing, MemberState::Counted | MemberState::Quarantined)
+            && !cluster
                 .permits_of(*other)
                 .any(|permit| permit.maintenance().is_some() && permit.has_begun())
     };
-    fleet.level() >= Level::FOURTH
+    cluster.level() >= Level::FOURTH
         && group.present().any(|present| present == node)
         && !group.members.iter().any(may_serve)
         && !mutant::active(Mutant::LastServerLeaves)
 }
 
 /// Returns the weight of the visit. The permit of an aborted rollout keeps its rule, so that an abort lets no failed instance in.
-fn visit_rule(fleet: &Fleet, group: &Group, held: Option<&Permit>) -> VisitRule {
+fn visit_rule(cluster: &ClusterState, group: &Group, held: Option<&Permit>) -> VisitRule {
     let rollout =
         group.rollouts.iter().next_back().filter(|it| held.is_some() || !it.phase.is_over());
     match rollout {
-        _ if fleet.level() < Level::FIFTH || group.is_going_back() => VisitRule::Off,
+        _ if cluster.level() < Level::FIFTH || group.is_rolling_back() => VisitRule::Off,
         // A page would reach the database that a person works on.
         _ if group.maintenance().is_some() => VisitRule::Off,
-        Some(it) if it.is_back() || held.is_some_and(|permit| it.is_control(permit)) => {
+        Some(it) if it.is_rolling_back() || held.is_some_and(|permit| it.is_control(permit)) => {
             VisitRule::Off
         }
         Some(it) if it.skips_guard || group.policy.error_guard_off => VisitRule::Warns,
@@ -226,25 +235,25 @@ fn held_permit(group: &Group, permit: &Permit, step: &RolloutStep) -> HeldPermit
         failed: step.failure.is_some(),
         may_start,
         prepares: step.prepares && !mutant::active(Mutant::ShiftBeforeSwitch),
-        restart: active.is_some_and(Rollout::renews),
-        goes_back: group.returns_to().is_some(),
+        restart: active.is_some_and(Rollout::restarts_all),
+        is_rollback: group.returns_to().is_some(),
     }
 }
 
 /// Returns the release under way that a member is still to start, once a task or another member has had its turn. Before that,
 /// the first member would only be held up by work ahead.
-fn upcoming(
-    fleet: &Fleet,
+fn upcoming_release(
+    cluster: &ClusterState,
     (name, group): (&GroupName, &Group),
     member: &GroupMember,
 ) -> Option<ReleaseId> {
     let target = group
         .active()?
         .target()
-        .filter(|it| member.running.is_some_and(|running| running != *it))?;
-    let mut steps = fleet.permits_in(name).filter_map(|permit| permit.step());
+        .filter(|release| member.running.is_some_and(|running| running != *release))?;
+    let mut steps = cluster.permits_in(name).filter_map(|permit| permit.step());
     let has_begun = steps.any(|step| step.group == *name && step.release == target)
-        || fleet.task_permit(name).is_some()
+        || cluster.task_permit(name).is_some()
         || group.active()?.tasks.iter().any(|task| task.permit.is_some())
         || group.members.values().any(|it| it.running == Some(target));
     has_begun.then_some(target)

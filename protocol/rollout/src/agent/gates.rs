@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::gate::GatedStage;
+use crate::cluster::gate::GatedStage;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GateName, GroupName, Round};
 use baton_base::limits::REASON_BYTES_MAX;
@@ -14,11 +14,11 @@ use baton_base::text;
 use baton_base::time::Instant;
 
 /// Pause between two measurements of a gate.
-const MEASURE_EVERY: Duration = Duration::from_secs(5);
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Measurement that the runtime makes. It answers with the result within a time limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Measurement {
+pub struct GateMeasurement {
     /// Group whose rollout waits.
     pub group: GroupName,
     /// Gate to measure.
@@ -94,12 +94,12 @@ pub type GatedStages = BTreeMap<GroupName, (GatedStage, Vec<GateName>)>;
 pub(super) struct GateMonitor {
     /// Gates that this node can measure.
     gates: BTreeSet<GateName>,
-    progress: BTreeMap<(GateName, GroupName), Progress>,
+    progress: BTreeMap<(GateName, GroupName), GateProgress>,
     last_number: u64,
 }
 
 #[derive(Debug)]
-struct Progress {
+struct GateProgress {
     reading: GateReading,
     /// Time at which the stage was complete.
     since: Instant,
@@ -122,35 +122,45 @@ impl GateMonitor {
                 let key = (gate.clone(), group.clone());
                 let known = before.remove(&key).filter(|known| known.reading.stage == *stage);
                 let reading = GateReading { stage: *stage, last: None };
-                let new = || Progress { reading, since: now, measuring: None, due: now };
+                let new = || GateProgress { reading, since: now, measuring: None, due: now };
                 self.progress.insert(key, known.unwrap_or_else(new));
             }
         }
     }
 
     /// Returns the next measurement that is due. `round` is the last one in which this node was asked.
-    pub(super) fn poll_measurement(&mut self, now: Instant, round: Round) -> Option<Measurement> {
+    pub(super) fn poll_measurement(
+        &mut self,
+        now: Instant,
+        round: Round,
+    ) -> Option<GateMeasurement> {
         let mut progress = self.progress.iter_mut();
-        let is_due = |it: &Progress| it.measuring.is_none() && it.due <= now;
+        let is_due = |it: &GateProgress| it.measuring.is_none() && it.due <= now;
         let ((gate, group), due) = progress.find(|(_, it)| is_due(it))?;
         self.last_number += 1;
         let number = self.last_number;
         due.measuring = Some((number, round));
         let (gate, group, stage) = (gate.clone(), group.clone(), due.reading.stage);
-        Some(Measurement { group, gate, stage, age: now.since(due.since), number })
+        Some(GateMeasurement { group, gate, stage, age: now.since(due.since), number })
     }
 
     /// Takes the result of a measurement. Its stage may be over by now, or have begun anew with more servers.
-    pub(super) fn measured(&mut self, now: Instant, of: Measurement, result: GateResult) {
-        let progress = self.progress.get_mut(&(of.gate, of.group));
+    pub(super) fn on_result(
+        &mut self,
+        now: Instant,
+        measurement: GateMeasurement,
+        result: GateResult,
+    ) {
+        let progress = self.progress.get_mut(&(measurement.gate, measurement.group));
         let awaited = progress.and_then(|it| Some((it.measuring?, it)));
-        let Some(((_, round), progress)) = awaited.filter(|((number, _), _)| *number == of.number)
+        let Some(((_, round), progress)) =
+            awaited.filter(|((number, _), _)| *number == measurement.number)
         else {
             return;
         };
         progress.measuring = None;
         progress.reading.last = Some((round, result.shortened()));
-        progress.due = now.after(MEASURE_EVERY);
+        progress.due = now.after(MEASUREMENT_INTERVAL);
     }
 
     /// Returns the readings of all gates that this node can measure.
@@ -202,16 +212,16 @@ mod tests {
         monitor.follow(now, &stages(0));
         let first = monitor.poll_measurement(now, round(1)).unwrap();
         assert_eq!(monitor.poll_measurement(now, round(2)), None);
-        monitor.measured(now, first, passed());
+        monitor.on_result(now, first, passed());
         assert_eq!(last(&monitor), Some((round(1), passed())));
         assert_eq!(monitor.poll_measurement(now, round(2)), None);
-        let later = now.after(MEASURE_EVERY);
+        let later = now.after(MEASUREMENT_INTERVAL);
         assert_eq!(monitor.poll_timeout(), Some(later));
-        assert_eq!(monitor.poll_measurement(later, round(8)).unwrap().age, MEASURE_EVERY);
+        assert_eq!(monitor.poll_measurement(later, round(8)).unwrap().age, MEASUREMENT_INTERVAL);
     }
 
     #[test]
-    fn a_late_result_says_nothing_about_a_stage_that_has_begun_anew() {
+    fn late_result_is_ignored_after_the_stage_restarts() {
         let mut monitor = GateMonitor::new(["errors".parse().unwrap()].into());
         let now = Instant::ZERO;
         monitor.follow(now, &stages(0));
@@ -219,9 +229,9 @@ mod tests {
         monitor.follow(now, &GatedStages::new());
         monitor.follow(now, &stages(0));
         let second = monitor.poll_measurement(now, round(1)).unwrap();
-        monitor.measured(now, first, passed());
+        monitor.on_result(now, first, passed());
         assert_eq!(last(&monitor), None, "another server has joined the stage meanwhile");
-        monitor.measured(now, second, passed());
+        monitor.on_result(now, second, passed());
         assert!(last(&monitor).is_some());
     }
 }

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::agent::controller::permit::ECHO_MAX;
-use crate::agent::controller::timing::REPEAT;
-use crate::fleet::job::{JobCommand, OpenRun, RunId, RunReport};
-use crate::fleet::task::TaskOutcome;
+use crate::agent::controller::permit::ECHO_TIMEOUT;
+use crate::agent::controller::timing::REPEAT_INTERVAL;
+use crate::cluster::job::{JobCommand, OpenRun, RunId, RunReport};
+use crate::cluster::task::TaskOutcome;
 use baton_base::id::{Nonce, ReleaseId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
@@ -24,7 +24,7 @@ pub enum JobAction {
 
 /// Processes that a run has started, and that outlive its main process. They keep no further run from beginning.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leftover {
+pub struct LeftoverProcesses {
     /// Run that has started them.
     pub run: RunId,
     /// Release whose files they use.
@@ -46,15 +46,15 @@ enum State {
     /// The holder has asked nothing yet, or has given up its last request.
     Idle,
     /// The holder has asked to begin since this time.
-    Asking(Nonce, Instant),
+    Requesting(Nonce, Instant),
     /// The runtime was told to start or to find the job.
-    Ordered(Nonce),
+    Dispatched(Nonce),
     /// The job has ended, and the log does not know yet.
     Ended(Nonce, TaskOutcome),
 }
 
 #[derive(Debug)]
-struct Held {
+struct AssignedRun {
     run: OpenRun,
     state: State,
     repeat_at: Instant,
@@ -63,13 +63,13 @@ struct Held {
 /// Holder of the runs that the leader has given to this node.
 #[derive(Debug)]
 pub(super) struct JobHolder {
-    held: BTreeMap<RunId, Held>,
+    runs: BTreeMap<RunId, AssignedRun>,
     /// The nonces of this daemon are above the first one, up to the last one.
     first_nonce: Nonce,
     last_nonce: Nonce,
-    leftovers: Vec<Leftover>,
+    leftovers: Vec<LeftoverProcesses>,
     /// Time of the next report of killed processes; `None` if the log has them all.
-    tell_at: Option<Instant>,
+    report_at: Option<Instant>,
     outputs: VecDeque<JobOutput>,
 }
 
@@ -77,21 +77,21 @@ impl JobHolder {
     /// Creates a holder whose requests have higher numbers than `nonce`, which is random.
     pub(super) fn new(nonce: Nonce) -> Self {
         Self {
-            held: BTreeMap::new(),
+            runs: BTreeMap::new(),
             first_nonce: nonce,
             last_nonce: nonce,
             leftovers: Vec::new(),
-            tell_at: None,
+            report_at: None,
             outputs: VecDeque::new(),
         }
     }
 
     /// Follows the log.
     pub(super) fn follow(&mut self, now: Instant, runs: &BTreeMap<RunId, OpenRun>) {
-        self.held.retain(|id, _| runs.contains_key(id));
+        self.runs.retain(|id, _| runs.contains_key(id));
         for (id, run) in runs {
-            let new = Held { run: *run, state: State::Idle, repeat_at: now };
-            let held = self.held.entry(id.clone()).or_insert(new);
+            let new = AssignedRun { run: *run, state: State::Idle, repeat_at: now };
+            let held = self.runs.entry(id.clone()).or_insert(new);
             if held.run != *run {
                 (held.run, held.repeat_at) = (*run, now);
             }
@@ -100,32 +100,35 @@ impl JobHolder {
 
     /// Takes every step that is due. A run waits until `can_start` allows its release.
     pub(super) fn advance(&mut self, now: Instant, can_start: impl Fn(ReleaseId) -> bool) {
-        for (id, held) in self.held.iter_mut().filter(|(_, held)| now >= held.repeat_at) {
-            held.repeat_at = now.after(REPEAT);
-            if matches!(held.state, State::Asking(_, since) if now.since(since) > ECHO_MAX) {
+        for (id, held) in self.runs.iter_mut().filter(|(_, held)| now >= held.repeat_at) {
+            held.repeat_at = now.after(REPEAT_INTERVAL);
+            if matches!(held.state, State::Requesting(_, since) if now.since(since) > ECHO_TIMEOUT)
+            {
                 held.state = State::Idle;
             }
             let release = held.run.release;
-            let report = |nonce, it| JobOutput::Propose(JobCommand::Report(id.clone(), nonce, it));
+            let report = |nonce, run_report| {
+                JobOutput::Propose(JobCommand::Report(id.clone(), nonce, run_report))
+            };
             let is_own = |nonce| self.first_nonce < nonce && nonce <= self.last_nonce;
             let output = match (held.state.clone(), held.run.begun) {
-                (State::Ordered(_), _) => continue,
+                (State::Dispatched(_), _) => continue,
                 (State::Ended(nonce, outcome), _) => report(nonce, RunReport::End(outcome)),
-                (State::Asking(nonce, _), None) => report(nonce, RunReport::Begin),
+                (State::Requesting(nonce, _), None) => report(nonce, RunReport::Begin),
                 (State::Idle, None) if !can_start(release) => continue,
                 (State::Idle, None) => {
                     self.last_nonce = self.last_nonce.next();
-                    held.state = State::Asking(self.last_nonce, now);
+                    held.state = State::Requesting(self.last_nonce, now);
                     report(self.last_nonce, RunReport::Begin)
                 }
-                (State::Asking(nonce, _), Some(begun)) if nonce == begun => {
-                    held.state = State::Ordered(begun);
+                (State::Requesting(nonce, _), Some(begun)) if nonce == begun => {
+                    held.state = State::Dispatched(begun);
                     JobOutput::Act(JobAction::Start(id.clone(), release))
                 }
                 // The leader counts the job's timeout from this entry on. A late start could overlap with the next run.
                 (_, Some(begun)) if is_own(begun) => report(begun, RunReport::Return),
                 (_, Some(begun)) => {
-                    held.state = State::Ordered(begun);
+                    held.state = State::Dispatched(begun);
                     let forgets = mutant::active(Mutant::JobForgotten);
                     let action = if forgets { JobAction::Start } else { JobAction::Find };
                     JobOutput::Act(action(id.clone(), release))
@@ -136,35 +139,39 @@ impl JobHolder {
     }
 
     /// Takes all leftovers that the runtime knows. It lists killed ones for a few minutes.
-    pub(super) fn take_leftovers(&mut self, leftovers: Vec<Leftover>) {
+    pub(super) fn set_leftovers(&mut self, leftovers: Vec<LeftoverProcesses>) {
         self.leftovers = leftovers;
     }
 
     /// Returns the releases whose files the leftovers need.
-    pub(super) fn needs(&self) -> impl Iterator<Item = ReleaseId> {
+    pub(super) fn needed_releases(&self) -> impl Iterator<Item = ReleaseId> {
         self.leftovers.iter().filter(|it| it.killed.is_none()).map(|it| it.release)
     }
 
     /// Reports the killed leftovers, until the log has their runs among the `interrupted` ones.
     pub(super) fn report_killed(&mut self, now: Instant, interrupted: &BTreeSet<RunId>) {
-        let untold = self.leftovers.iter().filter(|it| !interrupted.contains(&it.run));
-        let report = |it: &Leftover| {
-            let report = RunReport::Killed((it.release, it.killed.clone()?));
-            Some(JobOutput::Propose(JobCommand::Report(it.run.clone(), Nonce::default(), report)))
+        let unreported = self.leftovers.iter().filter(|it| !interrupted.contains(&it.run));
+        let report = |leftover: &LeftoverProcesses| {
+            let report = RunReport::Killed((leftover.release, leftover.killed.clone()?));
+            Some(JobOutput::Propose(JobCommand::Report(
+                leftover.run.clone(),
+                Nonce::default(),
+                report,
+            )))
         };
-        let reports = Vec::from_iter(untold.filter_map(report));
+        let reports = Vec::from_iter(unreported.filter_map(report));
         if reports.is_empty() {
-            self.tell_at = None;
-        } else if self.tell_at.is_none_or(|at| now >= at) {
-            self.tell_at = Some(now.after(REPEAT));
+            self.report_at = None;
+        } else if self.report_at.is_none_or(|at| now >= at) {
+            self.report_at = Some(now.after(REPEAT_INTERVAL));
             self.outputs.extend(reports);
         }
     }
 
     /// Takes the result of a run.
-    pub(super) fn ended(&mut self, now: Instant, id: &RunId, outcome: &TaskOutcome) {
-        if let Some(held) = self.held.get_mut(id)
-            && let State::Ordered(nonce) = held.state
+    pub(super) fn on_ended(&mut self, now: Instant, id: &RunId, outcome: &TaskOutcome) {
+        if let Some(held) = self.runs.get_mut(id)
+            && let State::Dispatched(nonce) = held.state
         {
             (held.state, held.repeat_at) = (State::Ended(nonce, outcome.shortened()), now);
         }
@@ -176,8 +183,8 @@ impl JobHolder {
 
     /// Returns when [`JobHolder::advance`] has something to do without any input.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let waiting = self.held.values().filter(|held| !matches!(held.state, State::Ordered(_)));
-        waiting.map(|held| held.repeat_at).chain(self.tell_at).min()
+        let waiting = self.runs.values().filter(|held| !matches!(held.state, State::Dispatched(_)));
+        waiting.map(|held| held.repeat_at).chain(self.report_at).min()
     }
 }
 
@@ -196,7 +203,7 @@ mod tests {
     }
 
     /// Shows the holder a state of the log at a second, and returns what it does.
-    fn shown(holder: &mut JobHolder, second: u64, begun: Option<u64>) -> Vec<JobOutput> {
+    fn step(holder: &mut JobHolder, second: u64, begun: Option<u64>) -> Vec<JobOutput> {
         let (node, timeout, begun) = (NodeId([1; 32]), Duration::ZERO, begun.map(Nonce));
         let run = OpenRun { due: id().due, node, release: RELEASE, timeout, begun };
         let now = Instant::ZERO.after(Duration::from_secs(second));
@@ -205,31 +212,31 @@ mod tests {
         core::iter::from_fn(|| holder.poll_output()).collect()
     }
 
-    fn says(nonce: u64, report: RunReport) -> [JobOutput; 1] {
+    fn proposal(nonce: u64, report: RunReport) -> [JobOutput; 1] {
         [JobOutput::Propose(JobCommand::Report(id(), Nonce(nonce), report))]
     }
 
     #[test]
     fn a_run_starts_once_and_its_result_is_repeated_until_the_log_has_it() {
         let mut holder = JobHolder::new(Nonce(100));
-        assert_eq!(shown(&mut holder, 0, None), says(101, RunReport::Begin));
+        assert_eq!(step(&mut holder, 0, None), proposal(101, RunReport::Begin));
         assert_eq!(
-            shown(&mut holder, 0, Some(101)),
+            step(&mut holder, 0, Some(101)),
             [JobOutput::Act(JobAction::Start(id(), RELEASE))]
         );
-        assert_eq!(shown(&mut holder, 9, Some(101)), []);
-        holder.ended(Instant::ZERO, &id(), &TaskOutcome::Succeeded);
+        assert_eq!(step(&mut holder, 9, Some(101)), []);
+        holder.on_ended(Instant::ZERO, &id(), &TaskOutcome::Succeeded);
         for second in [10, 12] {
             let end = RunReport::End(TaskOutcome::Succeeded);
-            assert_eq!(shown(&mut holder, second, Some(101)), says(101, end));
+            assert_eq!(step(&mut holder, second, Some(101)), proposal(101, end));
         }
     }
 
     #[test]
-    fn leftovers_keep_their_release_and_their_death_is_reported_until_the_log_has_it() {
+    fn leftovers_pin_their_release_and_kills_are_reported_until_logged() {
         let mut holder = JobHolder::new(Nonce(100));
         let mut told = |killed: Option<&str>, second, interrupted: &[RunId]| {
-            holder.take_leftovers(vec![Leftover {
+            holder.set_leftovers(vec![LeftoverProcesses {
                 run: id(),
                 release: RELEASE,
                 killed: killed.map(str::to_owned),
@@ -239,7 +246,7 @@ mod tests {
                 &interrupted.iter().cloned().collect(),
             );
             (
-                holder.needs().count(),
+                holder.needed_releases().count(),
                 core::iter::from_fn(|| holder.poll_output()).count(),
                 holder.poll_timeout().is_some(),
             )
@@ -252,20 +259,17 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_starts_nothing_and_the_run_is_handed_back() {
+    fn late_confirmation_hands_the_run_back_unstarted() {
         let mut holder = JobHolder::new(Nonce(100));
-        shown(&mut holder, 0, None);
-        assert_eq!(shown(&mut holder, 6, Some(101)), says(101, RunReport::Return));
-        assert_eq!(shown(&mut holder, 6, None), says(102, RunReport::Begin));
+        step(&mut holder, 0, None);
+        assert_eq!(step(&mut holder, 6, Some(101)), proposal(101, RunReport::Return));
+        assert_eq!(step(&mut holder, 6, None), proposal(102, RunReport::Begin));
     }
 
     #[test]
     fn a_restarted_daemon_looks_for_the_run_and_never_starts_it_again() {
         let mut holder = JobHolder::new(Nonce(100));
-        shown(&mut holder, 0, None);
-        assert_eq!(
-            shown(&mut holder, 1, Some(7)),
-            [JobOutput::Act(JobAction::Find(id(), RELEASE))]
-        );
+        step(&mut holder, 0, None);
+        assert_eq!(step(&mut holder, 1, Some(7)), [JobOutput::Act(JobAction::Find(id(), RELEASE))]);
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::fleet::canary::Weight;
+use crate::cluster::canary::Weight;
 use crate::slot::Slot;
 use baton_base::codec::Field;
 use baton_base::id::{Incarnation, PermitId, ReleaseId};
@@ -27,7 +27,7 @@ pub struct Journal {
 
 impl Journal {
     /// Returns the permit under which the service is, or may be, out of service.
-    pub fn begun(&self) -> Option<PermitId> {
+    pub fn begun_permit(&self) -> Option<PermitId> {
         match self.step {
             JournalStep::Begun(permit) => Some(permit),
             JournalStep::Nothing | JournalStep::Asked(..) => None,

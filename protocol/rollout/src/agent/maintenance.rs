@@ -1,16 +1,16 @@
 //! Maintenance of this server: its services leave their balancers before the work, and return after it.
 //!
-//! The holder withdraws the services once it has begun ([`Beginning`]). After a restart it asks again. Until then, balancers
+//! The holder withdraws the services once it has begun ([`PermitHandshake`]). After a restart it asks again. Until then, balancers
 //! keep what they were told.
 
 use std::collections::BTreeSet;
 
-use crate::agent::begin::{Beginning, HolderOutput};
-use crate::agent::controller::timing::REPEAT;
-use crate::agent::controller::withdrawal::Usage;
-use crate::fleet::command::{CloseProof, Command};
-use crate::fleet::maintenance::WorkState;
-use crate::fleet::permit::PermitPhase;
+use crate::agent::controller::timing::REPEAT_INTERVAL;
+use crate::agent::controller::withdrawal::ServiceUsage;
+use crate::agent::handshake::{HolderOutput, PermitHandshake};
+use crate::cluster::command::{CloseProof, ClusterCommand};
+use crate::cluster::maintenance::WorkState;
+use crate::cluster::permit::PermitPhase;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{GroupName, Incarnation, Nonce, PermitId};
 use baton_base::mutant::{self, Mutant};
@@ -18,11 +18,11 @@ use baton_base::time::Instant;
 
 /// How long services have to get ready after a person has returned the server, or if they were ill before the work. Then
 /// the permit closes nevertheless, so that a rollout can repair them. This is the default deadline of a service's start.
-const READY_WITHIN: core::time::Duration = core::time::Duration::from_secs(60);
+const READY_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(60);
 
 /// Minimum time from a command's success until the permit closes. Commands such as `reboot` and `systemctl restart`
 /// return before their effect is seen here.
-const EFFECT_WITHIN: core::time::Duration = core::time::Duration::from_secs(10);
+const SETTLE_DELAY: core::time::Duration = core::time::Duration::from_secs(10);
 
 /// Open permit for maintenance, as its holder sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct HeldMaintenance {
     /// State of the work.
     pub state: WorkState,
     /// Groups in which the server was out of service already before the work.
-    pub ill_in: BTreeSet<GroupName>,
+    pub unhealthy_in: BTreeSet<GroupName>,
     /// Whether the work only replaces the daemon, so that the services stay in use.
     pub is_upgrade: bool,
 }
@@ -45,17 +45,17 @@ pub(super) struct MaintenanceHolder {
     incarnation: Incarnation,
     held: Option<HeldMaintenance>,
     /// Progress until the services are withdrawn.
-    beginning: Beginning,
+    handshake: PermitHandshake,
     /// Time since which the services return, as the work is over.
-    returning: Option<Instant>,
+    returning_since: Option<Instant>,
     repeat_at: Instant,
 }
 
 impl MaintenanceHolder {
     /// Creates a holder that continues from its journal. Its requests have higher numbers than `nonce`.
     pub(super) fn new(incarnation: Incarnation, journal: Option<PermitId>, nonce: Nonce) -> Self {
-        let beginning = Beginning::new(journal, nonce);
-        Self { incarnation, held: None, beginning, returning: None, repeat_at: Instant::ZERO }
+        let handshake = PermitHandshake::new(journal, nonce);
+        Self { incarnation, held: None, handshake, returning_since: None, repeat_at: Instant::ZERO }
     }
 
     /// Returns the open permit.
@@ -69,16 +69,17 @@ impl MaintenanceHolder {
     }
 
     /// Returns the use of this node's services that the maintenance allows.
-    pub(super) fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> ServiceUsage {
         if self.is_upgrade() {
-            return Usage::InUse;
+            return ServiceUsage::InUse;
         }
-        if self.beginning.has_begun() {
-            return Usage::Withdrawn;
+        if self.handshake.has_begun() {
+            return ServiceUsage::Withdrawn;
         }
-        let forgets = self.returning.is_some() || mutant::active(Mutant::MaintenanceForgotten);
-        let may_be_out = self.beginning.journal().is_some() || self.has_begun_earlier();
-        if may_be_out && !forgets { Usage::Undecided } else { Usage::InUse }
+        let forgets =
+            self.returning_since.is_some() || mutant::active(Mutant::MaintenanceForgotten);
+        let may_be_out = self.handshake.journal().is_some() || self.has_begun_earlier();
+        if may_be_out && !forgets { ServiceUsage::Undecided } else { ServiceUsage::InUse }
     }
 
     /// Whether an earlier incarnation may have withdrawn the services. The journal does not know this on a disk that was
@@ -87,7 +88,7 @@ impl MaintenanceHolder {
         self.held.as_ref().is_some_and(|held| match held.phase {
             PermitPhase::Granted => false,
             PermitPhase::Begun { incarnation, .. } => {
-                (incarnation != self.incarnation || self.beginning.inherits(held.permit))
+                (incarnation != self.incarnation || self.handshake.inherits(held.permit))
                     && !held.state.is_over()
             }
         })
@@ -96,8 +97,8 @@ impl MaintenanceHolder {
     /// Follows the log. A permit that is closed ends the maintenance, and a new one begins with a new request.
     pub(super) fn follow(&mut self, held: Option<HeldMaintenance>) {
         if held.as_ref().map(|held| held.permit) != self.permit() {
-            self.beginning.stop();
-            self.returning = None;
+            self.handshake.stop();
+            self.returning_since = None;
         }
         self.held = held;
     }
@@ -112,12 +113,12 @@ impl MaintenanceHolder {
         unready: (&BTreeSet<GroupName>, core::time::Duration),
     ) {
         let Some(incarnation) = incarnation else { return };
-        self.beginning.forget_closed(self.permit());
+        self.handshake.forget_closed(self.permit());
         let Some(held) = self.held.clone() else { return };
         if held.state.is_over() {
             return self.return_services(now, incarnation, &held, unready);
         }
-        self.beginning.advance(now, incarnation, held.permit, held.phase);
+        self.handshake.advance(now, incarnation, held.permit, held.phase);
     }
 
     /// Puts the services back into use, and closes the permit once they are proven ready.
@@ -128,21 +129,22 @@ impl MaintenanceHolder {
         held: &HeldMaintenance,
         (unready, delay): (&BTreeSet<GroupName>, core::time::Duration),
     ) {
-        let Some(since) = self.returning else {
+        let Some(since) = self.returning_since else {
             failpoint::reach(Failpoint::MaintenanceOver);
-            self.beginning.stop();
-            (self.returning, self.repeat_at) = (Some(now), now);
+            self.handshake.stop();
+            (self.returning_since, self.repeat_at) = (Some(now), now);
             return;
         };
         if now < self.repeat_at {
             return;
         }
-        self.repeat_at = now.after(REPEAT);
+        self.repeat_at = now.after(REPEAT_INTERVAL);
         let waited = now.since(since);
-        let is_late = waited >= READY_WITHIN + delay;
+        let is_late = waited >= READY_TIMEOUT + delay;
         let has_settled =
-            held.is_upgrade || held.state != WorkState::Succeeded || waited >= EFFECT_WITHIN;
-        let is_accepted = held.state == WorkState::Returned || unready.is_subset(&held.ill_in);
+            held.is_upgrade || held.state != WorkState::Succeeded || waited >= SETTLE_DELAY;
+        let is_accepted =
+            held.state == WorkState::Returned || unready.is_subset(&held.unhealthy_in);
         let proof = if (unready.is_empty() && has_settled) || mutant::active(Mutant::CloseUnproven)
         {
             failpoint::reach(Failpoint::MaintenanceRestored);
@@ -152,28 +154,28 @@ impl MaintenanceHolder {
         } else {
             return;
         };
-        self.beginning.propose(Command::Close { permit: held.permit, incarnation, proof });
+        self.handshake.propose(ClusterCommand::Close { permit: held.permit, incarnation, proof });
     }
 
     /// Repeats the request to begin soon, as the leader rejected it.
-    pub(super) fn not_taken(&mut self, now: Instant) {
-        self.beginning.not_taken(now);
+    pub(super) fn on_rejected(&mut self, now: Instant) {
+        self.handshake.on_rejected(now);
     }
 
     /// Continues once the oldest pending journal is on disk.
-    pub(super) fn persisted(&mut self, now: Instant) {
-        self.beginning.persisted(now);
+    pub(super) fn on_persisted(&mut self, now: Instant) {
+        self.handshake.on_persisted(now);
     }
 
     pub(super) fn poll_output(&mut self) -> Option<HolderOutput> {
-        self.beginning.poll_output()
+        self.handshake.poll_output()
     }
 
     /// Returns when [`MaintenanceHolder::advance`] has something to do without any input.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        match self.returning {
+        match self.returning_since {
             Some(_) => Some(self.repeat_at),
-            None => self.beginning.poll_timeout(self.permit()?),
+            None => self.handshake.poll_timeout(self.permit()?),
         }
     }
 }

@@ -5,53 +5,53 @@
 //!   [`journal`]: its state that survives a crash
 //! * [`desired_state`]: the part of the log for this node; [`report`]: this node's evidence for the leader
 //! * [`maintenance`]: work of people on this server; [`task`]: commands of a release; `begin`: the first step of both
-//! * [`log_wait`]: the start of services after a boot; [`listing`]: the servers that the balancer beside this node is to have,
-//!   and [`reach`] their addresses; [`remark`]: lines of its configuration that work against baton; [`certificate`]: its domains
-//! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service; [`worker_orders`]: which workers may run
-//! * [`balancer`]: traffic that load balancers send to a service, and their [`requests`] and [`routes`]; [`gates`]: checks that a release must pass;
+//! * [`log_wait`]: the start of services after a boot; [`server_list`]: the servers that the balancer beside this node is to have,
+//!   and [`address_choice`] their addresses; [`config_warning`]: lines of its configuration that work against baton; [`certificate`]: its domains
+//! * [`jobs`]: runs of scheduled jobs; [`removed_groups`]: the end of a service; [`worker_limits`]: which workers may run
+//! * [`balancer`]: traffic that load balancers send to a service, and their [`request_counts`] and [`routes`]; [`gates`]: checks that a release must pass;
 //!   [`visit`]: whether the pages of a new instance work
-//! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count; [`port`]: whether
+//! * [`shutdown`]: the drain when the machine shuts down; [`warm_up`]: when probes on a shared socket count; [`port_owner`]: whether
 //!   another program answers them. The runtime of each instance drives these three itself
 
+pub mod address_choice;
 pub mod balancer;
-mod begin;
 pub mod certificate;
+pub mod config_warning;
 pub mod controller;
 pub mod desired_state;
 pub mod gates;
+mod handshake;
 pub mod jobs;
 pub mod journal;
-pub mod listing;
 pub mod log_wait;
 pub mod maintenance;
-pub mod port;
-pub mod reach;
+pub mod port_owner;
 pub mod releases;
-pub mod remark;
 pub mod removed_groups;
 pub mod report;
-pub mod requests;
+pub mod request_counts;
 pub mod retention;
 pub mod routes;
+pub mod server_list;
 pub mod service;
 pub mod shutdown;
-pub mod steering;
 pub mod task;
 #[cfg(test)]
 mod tests;
+pub mod upstream_selection;
 pub mod visit;
 pub mod warm_up;
-pub mod worker_orders;
+pub mod worker_limits;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::agent::remark::{REMARKS_MAX, Remark};
-use crate::fleet::command::Command;
-use crate::fleet::job::RunId;
-use crate::fleet::permit::PermitPhase;
-use crate::fleet::removed_group::GroupRemoval;
-use crate::fleet::suspension::Closure;
-use crate::fleet::task::TaskOutcome;
+use crate::agent::config_warning::{BalancerConfigWarning, CONFIG_WARNINGS_MAX};
+use crate::cluster::command::ClusterCommand;
+use crate::cluster::group_removal::GroupRemoval;
+use crate::cluster::job::RunId;
+use crate::cluster::permit::PermitPhase;
+use crate::cluster::suspension::ClosureReport;
+use crate::cluster::task::TaskOutcome;
 use crate::slot::InstanceName;
 use baton_base::assertion;
 use baton_base::codec;
@@ -69,30 +69,30 @@ use baton_mesh::swarm::{ObjectId, WantedObject};
 use baton_release::header::ReadHeader as _;
 
 use balancer::{BalancerReading, BalancerStatus, TrafficUpdate};
-use begin::HolderOutput;
-use controller::withdrawal::Usage;
-use controller::{Context, ControllerOutput, ServiceAction, ServiceController};
+use controller::withdrawal::ServiceUsage;
+use controller::{ControllerContext, ControllerOutput, ServiceAction, ServiceController};
 use desired_state::DesiredState;
-use gates::{GateMonitor, GateResult, Measurement};
-use jobs::{JobAction, JobHolder, JobOutput, Leftover};
+use gates::{GateMeasurement, GateMonitor, GateResult};
+use handshake::HolderOutput;
+use jobs::{JobAction, JobHolder, JobOutput, LeftoverProcesses};
 use journal::Journal;
 use log_wait::LogWait;
 use maintenance::MaintenanceHolder;
 use releases::{CheckScope, ReleaseManager, ReleaseOutput, StoreCommand, StoreEvent};
-use removed_groups::{Remains, RemovedGroups};
-use report::Report;
-use service::{Process, ServiceEvent};
+use removed_groups::{RemovedGroups, ServiceRemains};
+use report::HealthReport;
+use service::{InstanceProcess, ServiceEvent};
 use task::{TaskAction, TaskHolder};
-use visit::real_site::{SiteOrder, SiteVisit, SiteVisits};
-use visit::{Site, VisitWord};
-use worker_orders::{WorkerOrder, WorkerOrders};
+use visit::real_site::{SiteVisitRequest, SiteVisitResult, SiteVisits};
+use visit::{BalancerSite, VisitMessage};
+use worker_limits::{WorkerLimitTracker, WorkerLimits};
 
 /// Time without progress after which a release's missing chunks are requested anew. The swarm recovers from losses
 /// sooner; this covers what it does not notice.
-const STALLED_AFTER: core::time::Duration = core::time::Duration::from_secs(15);
+const STALL_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(15);
 
 /// Time for which a release is kept after a person has last asked for it.
-const REQUESTED_FOR: core::time::Duration = core::time::Duration::from_secs(60);
+const REQUEST_RETENTION: core::time::Duration = core::time::Duration::from_secs(60);
 
 /// Maximum age of a balancer reading in a report: four times the pause between two readings.
 const READING_AGE_MAX: core::time::Duration = core::time::Duration::from_secs(2);
@@ -105,7 +105,7 @@ pub enum Input {
     /// This node's part of the log has changed.
     DesiredState(Box<DesiredState>),
     /// A release was announced, and its publisher's signature is valid.
-    Heard(SignedHeader),
+    Announced(SignedHeader),
     /// A person wants this release here, and repeats that while waiting for it.
     Requested(SignedHeader),
     /// A person wants all staged releases checked.
@@ -119,39 +119,39 @@ pub enum Input {
     /// Share of a release that is on this node, in thousandths.
     Progress(ReleaseId, u16),
     /// A leader asks for evidence.
-    Asked(Round),
+    ReportRequested(Round),
     /// Result of the task under this permit.
     TaskEnded(PermitId, TaskOutcome),
     /// Result of a run of a job.
     JobEnded(RunId, TaskOutcome),
     /// All processes that runs of jobs have left on this node.
-    Leftovers(Vec<Leftover>),
+    Leftovers(Vec<LeftoverProcesses>),
     /// The runtime has done what it can about the service of a removed group.
-    Cleared(GroupName, Remains),
+    Cleared(GroupName, ServiceRemains),
     /// No worker runs any more that this order forbids.
-    WorkersLimited(GroupName, WorkerOrder),
+    WorkersLimited(GroupName, WorkerLimits),
     /// State of the sites that the balancer beside this node has for a group in maintenance.
-    Closure(GroupName, Option<Closure>),
+    Closure(GroupName, Option<ClosureReport>),
     /// Status of the local balancer for a group.
     BalancerStatus(GroupName, BalancerStatus),
     /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
     OldSites(BTreeSet<GroupName>),
     /// All remarks on the configuration of the balancer beside this node.
-    Remarks(GroupName, Vec<Remark>),
+    ConfigWarnings(GroupName, Vec<BalancerConfigWarning>),
     /// Site that the balancer has in front of a group, if it reaches that by HTTP.
-    Site(GroupName, Option<Site>),
+    Site(GroupName, Option<BalancerSite>),
     /// Word of the leader about the visits of a group.
-    VisitWord(GroupName, VisitWord),
+    VisitMessage(GroupName, VisitMessage),
     /// Result of the visit of a real site.
-    SiteVisited(GroupName, SiteVisit),
+    SiteVisited(GroupName, SiteVisitResult),
     /// Result of a measurement.
-    Measured(Measurement, GateResult),
+    Measured(GateMeasurement, GateResult),
     /// Traffic from the balancers of a group, as reported by the leader while this node held this permit, or none.
     TrafficUpdate(Option<PermitId>, GroupName, TrafficUpdate),
     /// Word of the leader on whether the servers of a group share a failure.
     SharedFailure(GroupName, bool),
     /// The leader rejected a proposal.
-    NotTaken,
+    ProposalRejected,
     /// A batch is on disk.
     Persisted(WriteToken),
 }
@@ -170,11 +170,11 @@ pub enum Output {
     /// Removed group whose service is to be stopped for good. Answered by `Cleared`.
     Clear(GroupName),
     /// Limits for the workers of a group. Answered by `WorkersLimited`, unless another order comes first.
-    LimitWorkers(GroupName, WorkerOrder),
+    LimitWorkers(GroupName, WorkerLimits),
     /// Measurement of a gate to make. Answered by `Measured`.
-    Measure(Measurement),
+    Measure(GateMeasurement),
     /// Visit of a real site to make. Answered by `SiteVisited`.
-    VisitSite(GroupName, SiteOrder),
+    VisitSite(GroupName, SiteVisitRequest),
     /// Command for the store.
     Store(StoreCommand),
     /// Object for the swarm to fetch or serve.
@@ -183,10 +183,10 @@ pub enum Output {
     Unwant(ReleaseId),
     /// Release to announce to the mesh.
     Publish(SignedHeader),
-    /// Command for the leader. It may be lost silently; `NotTaken` follows if the leader rejects it.
-    Propose(Command),
+    /// Command for the leader. It may be lost silently; `ProposalRejected` follows if the leader rejects it.
+    Propose(ClusterCommand),
     /// Report for the leader.
-    Report(Report),
+    Report(HealthReport),
 }
 
 /// Latest reading of a balancer.
@@ -209,26 +209,26 @@ pub struct Agent {
     task: TaskHolder,
     jobs: JobHolder,
     removed: RemovedGroups,
-    workers: WorkerOrders,
-    closures: BTreeMap<GroupName, Closure>,
-    library: ReleaseManager,
+    workers: WorkerLimitTracker,
+    closures: BTreeMap<GroupName, ClosureReport>,
+    release_manager: ReleaseManager,
     /// Release that was seeded here last. It is kept even if it is old, as its rollout may follow.
     last_seeded: Option<ReleaseId>,
     /// Releases that a person has asked for, and the times until which they are kept.
     requested: BTreeMap<ReleaseId, Instant>,
     controllers: BTreeMap<GroupName, ServiceController>,
-    unassigned: BTreeMap<GroupName, [Process; 2]>,
+    unassigned: BTreeMap<GroupName, [InstanceProcess; 2]>,
     /// Last revision and overrides that the runtime has told of each instance, for a controller that comes later.
-    told_settings: BTreeMap<InstanceName, [Option<ServiceEvent>; 2]>,
+    reported_settings: BTreeMap<InstanceName, [Option<ServiceEvent>; 2]>,
     progress: BTreeMap<ReleaseId, (u16, Instant)>,
     readings: BTreeMap<GroupName, LatestReading>,
-    remarks: BTreeMap<GroupName, Vec<Remark>>,
+    remarks: BTreeMap<GroupName, Vec<BalancerConfigWarning>>,
     old_sites: BTreeSet<GroupName>,
-    sites: BTreeMap<GroupName, Site>,
+    sites: BTreeMap<GroupName, BalancerSite>,
     site_visits: SiteVisits,
     gates: GateMonitor,
     round: Round,
-    last_report: Option<Report>,
+    last_report: Option<HealthReport>,
     /// Owners of journals that are not on disk yet.
     writes: BTreeMap<WriteToken, JournalOwner>,
     next_token: WriteToken,
@@ -268,19 +268,19 @@ impl Agent {
             incarnation,
             journals,
             desired: DesiredState::default(),
-            log_wait: LogWait::Unbegun,
+            log_wait: LogWait::NotStarted,
             maintenance: MaintenanceHolder::new(incarnation, maintenance, nonce),
             task: TaskHolder::new(nonce),
             jobs: JobHolder::new(nonce),
             removed: RemovedGroups::default(),
-            workers: WorkerOrders::default(),
+            workers: WorkerLimitTracker::default(),
             closures: BTreeMap::new(),
-            library: ReleaseManager::new(mesh),
+            release_manager: ReleaseManager::new(mesh),
             last_seeded: None,
             requested: BTreeMap::new(),
             controllers: BTreeMap::new(),
             unassigned: BTreeMap::new(),
-            told_settings: BTreeMap::new(),
+            reported_settings: BTreeMap::new(),
             progress: BTreeMap::new(),
             readings: BTreeMap::new(),
             remarks: BTreeMap::new(),
@@ -298,17 +298,17 @@ impl Agent {
     }
 
     /// Returns the manager of this node's releases.
-    pub fn library(&self) -> &ReleaseManager {
-        &self.library
+    pub fn release_manager(&self) -> &ReleaseManager {
+        &self.release_manager
     }
 
     /// Returns whether this node will fetch the next release of a service, and its newest one, if any, is `base`. Another one may
     /// have the chunks that `base` lacks.
     pub fn awaits_successor(&self, service: &ServiceName, base: Option<ReleaseId>) -> bool {
-        let own = self.library.headers().filter(|(_, it)| it.service == *service);
+        let own = self.release_manager.headers().filter(|(_, it)| it.service == *service);
         let newest = own.map(|(signed, it)| (it.sequence, signed.id())).max();
         self.desired.histories.values().any(|it| it.service == *service)
-            && newest.is_none_or(|(_, id)| Some(id) == base && self.library.is_staged(id))
+            && newest.is_none_or(|(_, id)| Some(id) == base && self.release_manager.is_staged(id))
     }
 
     /// Returns whether this node has applied all entries from before the start of its daemon.
@@ -318,8 +318,8 @@ impl Agent {
 
     /// Returns the groups whose installed releases must not start after a boot; `None` while the log is awaited.
     pub fn stale_groups(&self) -> Option<BTreeSet<GroupName>> {
-        let stale = self.controllers.iter().filter(|(_, it)| it.missed().is_some());
-        (self.log_wait == LogWait::Over).then(|| stale.map(|(name, _)| name.clone()).collect_set())
+        let stale = self.controllers.iter().filter(|(_, it)| it.missed_release().is_some());
+        (self.log_wait == LogWait::Done).then(|| stale.map(|(name, _)| name.clone()).collect_set())
     }
 
     /// Returns whether no user depends on a slot of a group.
@@ -328,37 +328,37 @@ impl Agent {
     }
 
     /// Returns the report for the leader.
-    pub fn report(&self, now: Instant) -> Report {
+    pub fn report(&self, now: Instant) -> HealthReport {
         let thousandths = |id| (id, self.progress.get(&id).map_or(0, |(share, _)| *share));
         let services = self
             .controllers
             .iter()
             .map(|(name, controller)| (name.clone(), controller.report(now)));
         let readings = self.readings.iter().filter(|(_, it)| now.since(it.at) <= READING_AGE_MAX);
-        let mut report = Report {
+        let mut report = HealthReport {
             round: self.round,
             incarnation: self.incarnation,
-            staged: self.library.staged().collect_set(),
-            fetching: self.library.fetching().map(thousandths).collect_map(),
-            troubles: self.library.troubles().collect_map(),
+            staged: self.release_manager.staged().collect_set(),
+            fetching: self.release_manager.fetching().map(thousandths).collect_map(),
+            troubles: self.release_manager.errors().collect_map(),
             awaits_disk: self
-                .library
+                .release_manager
                 .releases()
-                .filter(|it| self.library.waits_for_disk(*it))
+                .filter(|it| self.release_manager.waits_for_disk(*it))
                 .collect_set(),
             services: services.collect_map(),
-            out_under: self.out_under(),
+            out_under: self.withdrawn_under(),
             balancers: readings.map(|(name, it)| (name.clone(), it.reading.clone())).collect_map(),
             gates: self.gates.readings(),
             sites: self.sites.clone(),
             old_sites: self.old_sites.clone(),
             site_visits: self.site_visits.report(now),
-            workers: self.workers.fulfilled.clone(),
+            workers: self.workers.applied.clone(),
             closures: self.closures.clone(),
             remarks: self
                 .remarks
                 .iter()
-                .map(|(name, all)| (name.clone(), remark::for_leader(all)))
+                .map(|(name, all)| (name.clone(), config_warning::for_leader(all)))
                 .filter(|(_, it)| !it.is_empty())
                 .collect_map(),
         };
@@ -369,37 +369,40 @@ impl Agent {
             report.lower_to_fourth();
         }
         if self.desired.level < Level::FOURTH {
-            report.lower();
+            report.lower_to_third();
         }
         report
     }
 
     /// Returns the remarks on the balancer beside this node.
-    pub fn remarks(&self) -> &BTreeMap<GroupName, Vec<Remark>> {
+    pub fn remarks(&self) -> &BTreeMap<GroupName, Vec<BalancerConfigWarning>> {
         &self.remarks
     }
 
     /// Returns how far this balancer has closed the sites of a group.
-    pub fn closure(&self, group: &GroupName) -> Option<Closure> {
+    pub fn closure(&self, group: &GroupName) -> Option<ClosureReport> {
         self.closures.get(group).copied()
     }
 
     /// Returns the site that this balancer has in front of a group.
-    pub fn site(&self, group: &GroupName) -> Option<&Site> {
+    pub fn site(&self, group: &GroupName) -> Option<&BalancerSite> {
         self.sites.get(group)
     }
 
     /// Whether a service is to go to another release, and will prepare for that once any server has had its turn.
-    pub fn awaits_first_turn(&self) -> bool {
-        self.desired.assignments.values().any(|it| {
-            it.running.zip(it.target).is_some_and(|(running, target)| running != target)
-                && it.upcoming.is_none()
+    pub fn awaits_first_permit(&self) -> bool {
+        self.desired.assignments.values().any(|assignment| {
+            assignment
+                .running
+                .zip(assignment.target)
+                .is_some_and(|(running, target)| running != target)
+                && assignment.upcoming.is_none()
         })
     }
 
     /// Returns the permit for maintenance under which nobody uses the services of this node any more.
-    fn out_under(&self) -> Option<PermitId> {
-        let is_out = self.maintenance.usage() == Usage::Withdrawn
+    fn withdrawn_under(&self) -> Option<PermitId> {
+        let is_out = self.maintenance.usage() == ServiceUsage::Withdrawn
             && self.controllers.values().all(ServiceController::is_withdrawn);
         self.maintenance.permit().filter(|_| is_out)
     }
@@ -407,21 +410,27 @@ impl Agent {
     /// Takes the due steps of the maintenance, and withdraws or returns the services.
     fn advance_maintenance(&mut self, now: Instant) {
         let incarnation = self.confirmed_incarnation();
-        let awaits_log = self.log_wait != LogWait::Over;
-        let at =
-            Context { now, incarnation, awaits_log, round: self.round, library: &self.library };
+        let awaits_log = self.log_wait != LogWait::Done;
+        let context = ControllerContext {
+            now,
+            incarnation,
+            awaits_log,
+            round: self.round,
+            release_manager: &self.release_manager,
+        };
         let was_withdrawn = !self.maintenance.is_upgrade();
         let unready = self
             .controllers
             .iter()
-            .filter(|(_, controller)| !controller.is_restored(at, was_withdrawn));
-        let delay = unready.clone().map(|(_, it)| it.time_to_return(at)).max().unwrap_or_default();
+            .filter(|(_, controller)| !controller.is_restored(context, was_withdrawn));
+        let delay =
+            unready.clone().map(|(_, it)| it.time_to_return(context)).max().unwrap_or_default();
         let unready = unready.map(|(name, _)| name.clone()).collect_set();
         self.maintenance.advance(now, incarnation, (&unready, delay));
         while let Some(output) = self.maintenance.poll_output() {
             let output = match output {
                 HolderOutput::Persist(permit) => {
-                    let token = self.token(JournalOwner::Maintenance);
+                    let token = self.register_write(JournalOwner::Maintenance);
                     let value = Some(codec::encode(&permit).into());
                     Output::Persist(WriteBatch {
                         token,
@@ -436,7 +445,9 @@ impl Agent {
         let differs = |(_, it): &(&GroupName, &ServiceController)| it.usage() != usage;
         let names = self.controllers.iter().filter(differs).map(|(name, _)| name.clone());
         for name in names.collect::<Vec<_>>() {
-            self.with_controller(now, &name, |controller, at| controller.set_usage(at, usage));
+            self.with_controller(now, &name, |controller, context| {
+                controller.set_usage(context, usage)
+            });
         }
     }
 
@@ -452,7 +463,7 @@ impl Agent {
     /// Takes the due steps of the runs of jobs.
     fn advance_jobs(&mut self, now: Instant) {
         if self.confirmed_incarnation().is_some() {
-            self.jobs.advance(now, |release| self.library.is_startable(release));
+            self.jobs.advance(now, |release| self.release_manager.is_startable(release));
         }
         if self.desired.level >= Level::FIFTH {
             self.jobs.report_killed(now, &self.desired.interrupted);
@@ -460,7 +471,7 @@ impl Agent {
         while let Some(output) = self.jobs.poll_output() {
             self.outputs.push_back(match output {
                 JobOutput::Act(action) => Output::Job(action),
-                JobOutput::Propose(command) => Output::Propose(Command::Job(command)),
+                JobOutput::Propose(command) => Output::Propose(ClusterCommand::Job(command)),
             });
         }
     }
@@ -469,12 +480,13 @@ impl Agent {
     fn incarnation_for_task(&self) -> Option<Incarnation> {
         let unstarted =
             self.desired.task.as_ref().filter(|task| task.phase == PermitPhase::Granted);
-        let waits = unstarted.is_some_and(|task| !self.library.is_startable(task.run.release));
+        let waits =
+            unstarted.is_some_and(|task| !self.release_manager.is_startable(task.run.release));
         self.confirmed_incarnation().filter(|_| !waits)
     }
 
     /// Returns the token of a journal's next write.
-    fn token(&mut self, owner: JournalOwner) -> WriteToken {
+    fn register_write(&mut self, owner: JournalOwner) -> WriteToken {
         self.next_token = WriteToken(self.next_token.0 + 1);
         self.writes.insert(self.next_token, owner);
         self.next_token
@@ -485,22 +497,22 @@ impl Agent {
         self.desired.incarnation.filter(|confirmed| *confirmed == self.incarnation)
     }
 
-    fn take_desired_state(&mut self, now: Instant, desired: DesiredState) {
-        for (_, release) in desired.starts().difference(&self.desired.starts()) {
-            self.library.check(*release, CheckScope::Doubtful);
+    fn on_desired_state(&mut self, now: Instant, desired: DesiredState) {
+        for (_, release) in desired.pending_starts().difference(&self.desired.pending_starts()) {
+            self.release_manager.check(*release, CheckScope::Unverified);
         }
         // A release that is seeded anew stays until the log has it again.
         self.last_seeded
             .take_if(|id| desired.abandoned.contains(id) && !self.desired.abandoned.contains(id));
         self.desired = desired;
         if self.has_current_log() {
-            self.log_wait = LogWait::Over;
+            self.log_wait = LogWait::Done;
         } else {
-            self.desired.assignments.values_mut().for_each(|it| it.wanted = None);
+            self.desired.assignments.values_mut().for_each(|it| it.catch_up_release = None);
         }
         if self.has_current_log() {
-            let news = self.workers.follow(&self.desired.workers).into_iter();
-            self.outputs.extend(news.map(|(name, order)| Output::LimitWorkers(name, order)));
+            let changes = self.workers.follow(&self.desired.workers).into_iter();
+            self.outputs.extend(changes.map(|(name, order)| Output::LimitWorkers(name, order)));
         }
         self.maintenance.follow(self.desired.maintenance.clone());
         self.task.follow(self.desired.task.clone());
@@ -508,11 +520,11 @@ impl Agent {
         self.outputs
             .extend(self.removed.follow(&self.desired.removed).into_iter().map(Output::Clear));
         self.gates.follow(now, &self.desired.gated);
-        for header in self.desired.wanted.values() {
-            self.library.fetch(header);
+        for header in self.desired.required.values() {
+            self.release_manager.fetch(header);
         }
         for header in self.desired.inherited.values() {
-            self.library.endorse(header);
+            self.release_manager.update_signature(header);
         }
         let assigned = |name: &GroupName| self.desired.assignments.contains_key(name);
         let controllers = core::mem::take(&mut self.controllers).into_iter();
@@ -525,25 +537,25 @@ impl Agent {
         let assignments = self.desired.assignments.clone();
         for (name, assignment) in assignments {
             if self.controllers.contains_key(&name) {
-                self.with_controller(now, &name, |controller, at| {
-                    controller.assign(at, assignment)
+                self.with_controller(now, &name, |controller, context| {
+                    controller.assign(context, assignment)
                 });
             } else {
                 self.add_controller(now, name, assignment);
             }
         }
-        self.tidy();
+        self.prune_releases();
     }
 
     /// Forgets the service of a removed group. A group of the same name must not begin with its release.
-    fn forget_service(&mut self, now: Instant, name: GroupName, remains: Remains) {
+    fn forget_service(&mut self, now: Instant, name: GroupName, remains: ServiceRemains) {
         self.unassigned.remove(&name);
-        if remains == Remains::AdoptedUnit {
-            return self.removed.cleared(now, name);
+        if remains == ServiceRemains::AdoptedUnit {
+            return self.removed.mark_cleared(now, name);
         }
         self.journals.remove(&name);
         let writes = vec![(DiskKey::Journal(name.clone()), None)];
-        let token = self.token(JournalOwner::RemovedGroup(name));
+        let token = self.register_write(JournalOwner::RemovedGroup(name));
         self.outputs.push_back(Output::Persist(WriteBatch { token, writes }));
     }
 
@@ -558,8 +570,11 @@ impl Agent {
         let (nonce, usage) = (first_nonce(&mut self.rng), self.maintenance.usage());
         let mut controller =
             ServiceController::new(name.clone(), assignment, journal, processes, nonce, usage);
-        for (instance, events) in self.told_settings.iter().filter(|(it, _)| it.name == name) {
-            events.iter().flatten().for_each(|event| controller.recall(instance.slot, event));
+        for (instance, events) in self.reported_settings.iter().filter(|(it, _)| it.name == name) {
+            events
+                .iter()
+                .flatten()
+                .for_each(|event| controller.replay_settings_event(instance.slot, event));
         }
         self.controllers.insert(name.clone(), controller);
         self.with_controller(now, &name, ServiceController::advance);
@@ -569,16 +584,22 @@ impl Agent {
         &mut self,
         now: Instant,
         name: &GroupName,
-        act: impl FnOnce(&mut ServiceController, Context<'_>),
+        act: impl FnOnce(&mut ServiceController, ControllerContext<'_>),
     ) {
         let incarnation = self.confirmed_incarnation();
         let Some(controller) = self.controllers.get_mut(name) else { return };
-        let awaits_log = self.log_wait != LogWait::Over;
+        let awaits_log = self.log_wait != LogWait::Done;
         act(
             controller,
-            Context { now, incarnation, awaits_log, round: self.round, library: &self.library },
+            ControllerContext {
+                now,
+                incarnation,
+                awaits_log,
+                round: self.round,
+                release_manager: &self.release_manager,
+            },
         );
-        self.collect_controller(name);
+        self.collect_controller_outputs(name);
     }
 
     /// Returns whether this node holds this open permit for its service in a group, or holds none.
@@ -587,34 +608,40 @@ impl Agent {
         held.or(self.maintenance.permit()) == permit
     }
 
-    fn with_all_controllers(&mut self, now: Instant, act: fn(&mut ServiceController, Context<'_>)) {
+    fn with_all_controllers(
+        &mut self,
+        now: Instant,
+        act: fn(&mut ServiceController, ControllerContext<'_>),
+    ) {
         let names: Vec<_> = self.controllers.keys().cloned().collect();
         for name in names {
             self.with_controller(now, &name, act);
         }
     }
 
-    fn collect_controller(&mut self, name: &GroupName) {
+    fn collect_controller_outputs(&mut self, name: &GroupName) {
         let next = |agent: &mut Self| agent.controllers.get_mut(name)?.poll_output();
         while let Some(output) = next(self) {
             let output = match output {
                 ControllerOutput::Persist(journal) => {
                     self.journals.insert(name.clone(), journal);
-                    let token = self.token(JournalOwner::Service(name.clone()));
+                    let token = self.register_write(JournalOwner::Service(name.clone()));
                     let key = DiskKey::Journal(name.clone());
                     let writes = vec![(key, Some(codec::encode(&journal).into()))];
                     Output::Persist(WriteBatch { token, writes })
                 }
-                ControllerOutput::Service(slot, action) => Output::Service(slot.of(name), action),
+                ControllerOutput::Service(slot, action) => {
+                    Output::Service(slot.with_name(name), action)
+                }
                 ControllerOutput::Propose(command) => Output::Propose(command),
             };
             self.outputs.push_back(output);
         }
     }
 
-    fn collect_library(&mut self) -> bool {
+    fn collect_release_outputs(&mut self) -> bool {
         let mut changed = false;
-        while let Some(output) = self.library.poll_output() {
+        while let Some(output) = self.release_manager.poll_output() {
             let output = match output {
                 ReleaseOutput::Store(command) => Output::Store(command),
                 ReleaseOutput::Want(want) => Output::Want(want),
@@ -629,44 +656,44 @@ impl Agent {
         changed
     }
 
-    fn heard(&mut self, signed: &SignedHeader) {
+    fn on_release_announced(&mut self, signed: &SignedHeader) {
         let Ok(header) = signed.header() else { return };
-        if retention::is_ahead(&self.desired.histories, &header) {
-            self.library.fetch(signed);
-            self.tidy();
+        if retention::should_prefetch(&self.desired.histories, &header) {
+            self.release_manager.fetch(signed);
+            self.prune_releases();
         }
     }
 
-    fn requested(&mut self, now: Instant, signed: &SignedHeader) {
-        self.library.fetch(signed);
-        if self.library.service_name(signed.id()).is_some() {
-            self.requested.insert(signed.id(), now.after(REQUESTED_FOR));
+    fn on_release_requested(&mut self, now: Instant, signed: &SignedHeader) {
+        self.release_manager.fetch(signed);
+        if self.release_manager.service_name(signed.id()).is_some() {
+            self.requested.insert(signed.id(), now.after(REQUEST_RETENTION));
         }
     }
 
     /// Drops releases that nobody can ask for any more.
-    fn tidy(&mut self) {
+    fn prune_releases(&mut self) {
         if self.desired.incarnation.is_none() {
             return; // the log has not said yet what is needed
         }
-        let mut keep = self.needed();
+        let mut keep = self.needed_releases();
         keep.extend(self.optional_releases());
-        self.library.retain(&keep);
+        self.release_manager.retain(&keep);
     }
 
     /// Returns releases that this node's groups run, roll out or may roll back to.
-    fn needed(&self) -> BTreeSet<ReleaseId> {
-        let mut needed = self.desired.wanted.keys().copied().collect_set();
+    fn needed_releases(&self) -> BTreeSet<ReleaseId> {
+        let mut needed = self.desired.required.keys().copied().collect_set();
         needed.extend(self.requested.keys().chain(self.desired.inherited.keys()));
-        needed.extend(self.jobs.needs());
-        needed.extend(self.controllers.values().flat_map(ServiceController::needs));
+        needed.extend(self.jobs.needed_releases());
+        needed.extend(self.controllers.values().flat_map(ServiceController::needed_releases));
         needed.extend(self.journals.values().flat_map(|it| [it.installed, it.spare]).flatten());
         needed
     }
 
     /// Returns releases that are kept while there is room. The last is deleted first.
     fn optional_releases(&self) -> Vec<ReleaseId> {
-        let here = self.library.headers().map(|(signed, header)| (signed.id(), header));
+        let here = self.release_manager.headers().map(|(signed, header)| (signed.id(), header));
         let here = here.filter(|(id, _)| !self.desired.abandoned.contains(id));
         let mut optional = retention::optional_releases(&self.desired.histories, here);
         if let Some(seeded) = self.last_seeded {
@@ -679,90 +706,94 @@ impl Agent {
     /// Frees `missing` bytes for `release` (`None`: one that is being seeded) by deleting releases that rank below it.
     /// If that is not enough, deletes nothing and returns `false`.
     fn make_room(&mut self, release: Option<ReleaseId>, missing: u64) -> bool {
-        let needed = self.needed();
-        let sizes = self.library.headers().map(|(signed, it)| (signed.id(), it.size_bytes.max(1)));
+        let needed = self.needed_releases();
+        let sizes =
+            self.release_manager.headers().map(|(signed, it)| (signed.id(), it.size_bytes.max(1)));
         let sizes = sizes.filter(|(id, _)| !needed.contains(id)).collect_map();
-        let (mut going, mut freed) = (BTreeSet::new(), 0u64);
-        for least in
+        let (mut evicted, mut freed) = (BTreeSet::new(), 0u64);
+        for lowest_ranked in
             self.optional_releases().into_iter().rev().take_while(|it| Some(*it) != release)
         {
             if freed >= missing {
                 break;
             }
-            if let Some(size) = sizes.get(&least) {
-                going.insert(least);
+            if let Some(size) = sizes.get(&lowest_ranked) {
+                evicted.insert(lowest_ranked);
                 freed = freed.saturating_add(*size);
             }
         }
-        if going.is_empty() || freed < missing {
+        if evicted.is_empty() || freed < missing {
             return false;
         }
-        let keep = self.library.releases().filter(|it| !going.contains(it)).collect_set();
-        self.library.retain(&keep);
+        let keep = self.release_manager.releases().filter(|it| !evicted.contains(it)).collect_set();
+        self.release_manager.retain(&keep);
         true
     }
 
     /// Reports changes at once, as the next permit may wait for them.
-    fn report_changes(&mut self, now: Instant, asked: bool) {
+    fn report_changes(&mut self, now: Instant, is_requested: bool) {
         let report = self.report(now);
-        let told = self.last_report.as_ref().is_some_and(|last| last.says_the_same(&report));
-        if asked || !told {
+        let is_unchanged =
+            self.last_report.as_ref().is_some_and(|last| last.is_equivalent(&report));
+        if is_requested || !is_unchanged {
             self.outputs.push_back(Output::Report(report.clone()));
             self.last_report = Some(report);
         }
     }
 
-    fn progressed(&mut self, now: Instant, release: ReleaseId, thousandths: u16) {
-        let fetching = self.library.fetching().collect_set();
+    fn on_progress(&mut self, now: Instant, release: ReleaseId, thousandths: u16) {
+        let fetching = self.release_manager.fetching().collect_set();
         self.progress.retain(|id, _| fetching.contains(id));
         let before = self.progress.get(&release).filter(|(seen, _)| *seen == thousandths);
         let since = before.map_or(now, |(_, since)| *since);
-        let stalled = now.since(since) >= STALLED_AFTER;
+        let stalled = now.since(since) >= STALL_TIMEOUT;
         if stalled {
-            self.library.ask_anew(release);
+            self.release_manager.request_again(release);
         }
         self.progress.insert(release, (thousandths, if stalled { now } else { since }));
     }
 
-    fn take_service_event(&mut self, now: Instant, instance: InstanceName, event: ServiceEvent) {
+    fn on_service_event(&mut self, now: Instant, instance: InstanceName, event: ServiceEvent) {
         if matches!(event, ServiceEvent::StartedWith(_) | ServiceEvent::Overrides(_)) {
-            let [revision, overrides] = self.told_settings.entry(instance.clone()).or_default();
+            let [revision, overrides] = self.reported_settings.entry(instance.clone()).or_default();
             *if matches!(event, ServiceEvent::Overrides(_)) { overrides } else { revision } =
                 Some(event.clone());
         }
         let InstanceName { name, slot } = instance;
         if self.controllers.contains_key(&name) {
-            self.with_controller(now, &name, |controller, at| controller.observe(at, slot, &event));
+            self.with_controller(now, &name, |controller, context| {
+                controller.observe(context, slot, &event)
+            });
         } else if self.unassigned.len() < UNASSIGNED_MAX || self.unassigned.contains_key(&name) {
             slot.pick(self.unassigned.entry(name).or_default().each_mut()).observe(now, &event);
         }
     }
 
     /// Records a balancer reading. Each reading starts after the previous one has arrived, so it shows a later state.
-    fn take_reading(&mut self, now: Instant, name: GroupName, status: BalancerStatus) {
+    fn on_balancer_status(&mut self, now: Instant, name: GroupName, status: BalancerStatus) {
         let round = self.readings.get(&name).map(|last| last.round).unwrap_or_default();
         let reading = BalancerReading { round, status };
         self.readings.insert(name, LatestReading { at: now, round: self.round, reading });
     }
 
-    fn take_store_event(&mut self, now: Instant, event: StoreEvent) {
+    fn on_store_event(&mut self, now: Instant, event: StoreEvent) {
         if let StoreEvent::Offered { header, .. }
         | StoreEvent::Present { header, origin: true, .. } = &event
         {
             self.last_seeded = Some(header.id());
             self.outputs.push_back(Output::Publish(header.clone()));
         }
-        let crowded = match &event {
+        let shortfall = match &event {
             StoreEvent::NoRoom { release, missing, .. } => Some((Some(*release), *missing)),
             StoreEvent::NoRoomToSeed { missing } => Some((None, *missing)),
             _ => None,
         };
-        self.library.stored(now, event);
-        if let Some((release, missing)) = crowded
+        self.release_manager.on_store_event(now, event);
+        if let Some((release, missing)) = shortfall
             && self.make_room(release, missing)
             && let Some(release) = release
         {
-            self.library.begin(release);
+            self.release_manager.start_fetch(release);
         }
     }
 }
@@ -773,41 +804,43 @@ impl Machine for Agent {
 
     fn handle(&mut self, now: Instant, input: Input) {
         self.requested.retain(|_, until| now < *until);
-        let asked = matches!(input, Input::Asked(..));
-        if self.log_wait.expires(now) {
+        let is_requested = matches!(input, Input::ReportRequested(..));
+        if self.log_wait.poll_expired(now) {
             self.with_all_controllers(now, ServiceController::advance);
         }
         match input {
             Input::Timeout => {
-                self.library.wake(now);
+                self.release_manager.retry_failed(now);
                 self.with_all_controllers(now, ServiceController::advance);
             }
-            Input::DesiredState(desired) => self.take_desired_state(now, *desired),
-            Input::Heard(header) => self.heard(&header),
-            Input::Requested(header) => self.requested(now, &header),
+            Input::DesiredState(desired) => self.on_desired_state(now, *desired),
+            Input::Announced(header) => self.on_release_announced(&header),
+            Input::Requested(header) => self.on_release_requested(now, &header),
             Input::Scrub => {
-                let staged: Vec<_> = self.library.staged().collect();
-                staged.into_iter().for_each(|release| self.library.check(release, CheckScope::All));
+                let staged: Vec<_> = self.release_manager.staged().collect();
+                staged
+                    .into_iter()
+                    .for_each(|release| self.release_manager.check(release, CheckScope::All));
             }
-            Input::Service(name, event) => self.take_service_event(now, name, event),
-            Input::Store(event) => self.take_store_event(now, event),
-            Input::Fetched(object) => self.library.complete(object),
-            Input::Progress(release, thousandths) => self.progressed(now, release, thousandths),
-            Input::Asked(round) => {
+            Input::Service(name, event) => self.on_service_event(now, name, event),
+            Input::Store(event) => self.on_store_event(now, event),
+            Input::Fetched(object) => self.release_manager.on_fetched(object),
+            Input::Progress(release, thousandths) => self.on_progress(now, release, thousandths),
+            Input::ReportRequested(round) => {
                 // A leader may repeat an old round. With it, old balancer readings would count as new.
                 self.round = self.round.max(round);
                 self.with_all_controllers(now, ServiceController::advance); // drops readiness without a recent probe
             }
-            Input::TaskEnded(permit, outcome) => self.task.ended(now, permit, outcome),
-            Input::JobEnded(run, outcome) => self.jobs.ended(now, &run, &outcome),
+            Input::TaskEnded(permit, outcome) => self.task.on_ended(now, permit, outcome),
+            Input::JobEnded(run, outcome) => self.jobs.on_ended(now, &run, &outcome),
             Input::Leftovers(leftovers) => {
-                self.jobs.take_leftovers(leftovers);
-                self.tidy();
+                self.jobs.set_leftovers(leftovers);
+                self.prune_releases();
             }
             Input::Cleared(name, remains) => self.forget_service(now, name, remains),
-            Input::BalancerStatus(name, status) => self.take_reading(now, name, status),
-            Input::Remarks(name, mut remarks) => {
-                remarks.truncate(REMARKS_MAX);
+            Input::BalancerStatus(name, status) => self.on_balancer_status(now, name, status),
+            Input::ConfigWarnings(name, mut remarks) => {
+                remarks.truncate(CONFIG_WARNINGS_MAX);
                 self.remarks.insert(name, remarks);
             }
             Input::WorkersLimited(name, order) => self.workers.confirm(name, order),
@@ -820,54 +853,57 @@ impl Machine for Agent {
                 self.sites.remove(&name);
                 self.sites.extend(site.map(|it| (name, it)));
             }
-            Input::VisitWord(name, VisitWord::RealSite(order)) => {
-                if self.sites.contains_key(&name) && self.site_visits.begins(now, &name, &order) {
+            Input::VisitMessage(name, VisitMessage::RealSite(order)) => {
+                if self.sites.contains_key(&name) && self.site_visits.try_begin(now, &name, &order)
+                {
                     self.outputs.push_back(Output::VisitSite(name, order));
                 }
             }
-            Input::SiteVisited(name, visit) => self.site_visits.ended(now, name, visit),
-            Input::VisitWord(name, word) => {
-                self.with_controller(now, &name, |it, at| it.receive_visit_word(at, word));
+            Input::SiteVisited(name, visit) => self.site_visits.on_ended(now, name, visit),
+            Input::VisitMessage(name, message) => {
+                self.with_controller(now, &name, |it, context| {
+                    it.on_visit_message(context, message)
+                });
             }
-            Input::Measured(measurement, result) => self.gates.measured(now, measurement, result),
+            Input::Measured(measurement, result) => self.gates.on_result(now, measurement, result),
             Input::TrafficUpdate(permit, name, update) => {
                 if self.holds(permit, &name) {
-                    self.with_controller(now, &name, |controller, at| {
-                        controller.receive_traffic(at, update)
+                    self.with_controller(now, &name, |controller, context| {
+                        controller.on_traffic_update(context, update)
                     });
                 }
             }
             Input::SharedFailure(name, is_shared) => {
-                self.with_controller(now, &name, |controller, at| {
-                    controller.receive_word(at, is_shared)
+                self.with_controller(now, &name, |controller, context| {
+                    controller.on_shared_failure(context, is_shared)
                 });
             }
-            Input::NotTaken => {
-                self.maintenance.not_taken(now);
-                self.task.not_taken(now);
-                self.with_all_controllers(now, ServiceController::not_taken);
+            Input::ProposalRejected => {
+                self.maintenance.on_rejected(now);
+                self.task.on_rejected(now);
+                self.with_all_controllers(now, ServiceController::on_rejected);
             }
             Input::Persisted(token) => match self.writes.remove(&token) {
                 Some(JournalOwner::Service(name)) => {
-                    self.with_controller(now, &name, ServiceController::persisted);
+                    self.with_controller(now, &name, ServiceController::on_persisted);
                 }
-                Some(JournalOwner::Maintenance) => self.maintenance.persisted(now),
-                Some(JournalOwner::RemovedGroup(name)) => self.removed.cleared(now, name),
+                Some(JournalOwner::Maintenance) => self.maintenance.on_persisted(now),
+                Some(JournalOwner::RemovedGroup(name)) => self.removed.mark_cleared(now, name),
                 None => {}
             },
         }
-        if self.collect_library() {
+        if self.collect_release_outputs() {
             self.with_all_controllers(now, ServiceController::advance);
         }
         self.advance_maintenance(now);
         self.advance_task(now);
         self.advance_jobs(now);
-        let cleared = self.removed.due(now).into_iter().map(GroupRemoval::Cleared);
-        self.outputs.extend(cleared.map(Command::RemoveGroup).map(Output::Propose));
+        let cleared = self.removed.take_due(now).into_iter().map(GroupRemoval::Cleared);
+        self.outputs.extend(cleared.map(ClusterCommand::RemoveGroup).map(Output::Propose));
         while let Some(measurement) = self.gates.poll_measurement(now, self.round) {
             self.outputs.push_back(Output::Measure(measurement));
         }
-        self.report_changes(now, asked);
+        self.report_changes(now, is_requested);
     }
 
     fn poll_output(&mut self) -> Option<Output> {
@@ -888,9 +924,9 @@ impl Machine for Agent {
                 jobs,
                 self.removed.poll_timeout(),
                 gates,
-                self.log_wait.due(),
+                self.log_wait.deadline(),
             ])
-            .fold(self.library.poll_timeout(), earliest)
+            .fold(self.release_manager.poll_timeout(), earliest)
     }
 
     fn check(&self) {

@@ -23,7 +23,7 @@ use baton_release::portion::{PortionCommand, PortionEvent};
 use baton_spec::service::ServiceSpec;
 
 /// Pause before a release whose staging failed is tried again.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Releases that a node may fetch or store. More are refused until some are dropped.
 const RELEASES_MAX: usize = 64;
@@ -33,7 +33,7 @@ const RELEASES_MAX: usize = 64;
 const MANIFEST_PRIORITY: u8 = 1;
 
 /// Maximum length of a transfer error, in bytes.
-const TROUBLE_BYTES_MAX: usize = 256;
+const ERROR_BYTES_MAX: usize = 256;
 
 /// Commands for the store. Each is answered by a [`StoreEvent`], unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub enum CheckScope {
     /// Every file.
     All,
     /// All but those that were hashed before, and that the file system shows unchanged since.
-    Doubtful,
+    Unverified,
 }
 
 /// Events of the store.
@@ -85,23 +85,23 @@ pub enum CheckScope {
 pub enum StoreEvent {
     /// Releases that were staged when the daemon started. This event comes first and lists all: with a partial list,
     /// the agent would drop the rest.
-    Found {
+    Loaded {
         /// Headers, and the contents of the manifests.
-        staged: Vec<(SignedHeader, Contents)>,
+        staged: Vec<(SignedHeader, ManifestContents)>,
     },
     /// A release that is being seeded here can be sent already, while its copy is synced. `Present` or `Failed` follows.
     Offered {
         /// Header of the release.
         header: SignedHeader,
         /// Contents of its manifest.
-        contents: Contents,
+        contents: ManifestContents,
     },
     /// A release was put into the store, for example by `baton release seed`.
     Present {
         /// Header of the release.
         header: SignedHeader,
         /// Contents of its manifest.
-        contents: Contents,
+        contents: ManifestContents,
         /// Whether it was seeded on this node, so that the mesh gets it from here.
         origin: bool,
     },
@@ -110,7 +110,7 @@ pub enum StoreEvent {
         /// Release that was prepared.
         release: ReleaseId,
         /// Contents of its manifest.
-        contents: Contents,
+        contents: ManifestContents,
         /// Chunks that are already in the tree.
         have: Bitmap,
     },
@@ -162,7 +162,7 @@ fn count(chunks: &[ChunkRef]) -> u32 {
 
 /// Parts of a manifest that the state machines need.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Contents {
+pub struct ManifestContents {
     /// Distinct chunks, in the order of the files.
     pub chunks: Arc<[ChunkRef]>,
     /// Service definition, if the release has one.
@@ -198,7 +198,7 @@ enum StagingStep {
     },
     Failed {
         reason: String,
-        again_at: Instant,
+        retry_at: Instant,
     },
 }
 
@@ -212,7 +212,7 @@ impl StagingStep {
 struct LocalRelease {
     signed: SignedHeader,
     header: Header,
-    contents: Option<Contents>,
+    contents: Option<ManifestContents>,
     step: StagingStep,
     /// Damage that the last check has found. It is repaired if the release is staged.
     damage: Option<String>,
@@ -269,18 +269,18 @@ impl ReleaseManager {
                 failure: None,
             },
         );
-        self.begin(id);
+        self.start_fetch(id);
     }
 
     /// Gives a release on the disk the signature that it lacks. The store does that when it is to fetch a release that it has.
-    pub fn endorse(&mut self, signed: &SignedHeader) {
+    pub fn update_signature(&mut self, signed: &SignedHeader) {
         if self.unsigned.contains(&signed.id()) {
             self.fetch(signed);
         }
     }
 
     /// Fetches a release from the start.
-    pub(super) fn begin(&mut self, id: ReleaseId) {
+    pub(super) fn start_fetch(&mut self, id: ReleaseId) {
         let Some(local) = self.releases.get_mut(&id) else { return };
         local.step = StagingStep::FetchingManifest;
         let chunks: Arc<[ChunkRef]> = local.header.manifest.clone().into();
@@ -308,7 +308,7 @@ impl ReleaseManager {
     }
 
     /// Continues once the swarm has written every chunk of `object`.
-    pub fn complete(&mut self, object: ObjectId) {
+    pub fn on_fetched(&mut self, object: ObjectId) {
         let Some(local) = self.releases.get_mut(&object.release) else { return };
         let release = object.release;
         let command = match (&local.step, object.part) {
@@ -326,15 +326,15 @@ impl ReleaseManager {
     }
 
     /// Handles an event of the store.
-    pub fn stored(&mut self, now: Instant, event: StoreEvent) {
+    pub fn on_store_event(&mut self, now: Instant, event: StoreEvent) {
         match event {
-            StoreEvent::Found { staged } => {
+            StoreEvent::Loaded { staged } => {
                 for (header, contents) in staged {
-                    self.present(&header, contents, false);
+                    self.add_staged(&header, contents, false);
                 }
             }
             StoreEvent::Present { header, contents, origin } => {
-                self.present(&header, contents, origin);
+                self.add_staged(&header, contents, origin);
             }
             StoreEvent::Offered { header, contents } => {
                 // A seed that repairs a release leaves it as it is until its own copy is ready.
@@ -354,13 +354,13 @@ impl ReleaseManager {
                 (local.step, local.failure) = (StagingStep::Staged, None);
                 self.outputs.push_back(ReleaseOutput::Changed(release));
             }
-            StoreEvent::Checked { release, damage } => self.checked(release, damage),
-            StoreEvent::Corrupt { release } => self.check(release, CheckScope::Doubtful),
+            StoreEvent::Checked { release, damage } => self.on_checked(release, damage),
+            StoreEvent::Corrupt { release } => self.check(release, CheckScope::Unverified),
             StoreEvent::NoRoomToSeed { .. } | StoreEvent::Portion(_) => {}
             StoreEvent::NoRoom { release, reason, .. } | StoreEvent::Failed { release, reason } => {
                 let Some(local) = self.releases.get_mut(&release) else { return };
                 local.failure = Some(reason.clone());
-                local.step = StagingStep::Failed { reason, again_at: now.after(RETRY_PAUSE) };
+                local.step = StagingStep::Failed { reason, retry_at: now.after(RETRY_DELAY) };
                 self.outputs.push_back(ReleaseOutput::Unwant(release));
             }
         }
@@ -380,7 +380,7 @@ impl ReleaseManager {
         }
     }
 
-    fn checked(&mut self, release: ReleaseId, damage: Option<String>) {
+    fn on_checked(&mut self, release: ReleaseId, damage: Option<String>) {
         let local = self.releases.get_mut(&release);
         let Some(local) = local.filter(|it| it.step.is_staged()) else { return };
         let ended = core::mem::replace(&mut local.step, StagingStep::Staged);
@@ -401,7 +401,7 @@ impl ReleaseManager {
     fn serve(
         &mut self,
         signed: &SignedHeader,
-        contents: Contents,
+        contents: ManifestContents,
         step: StagingStep,
         origin: bool,
     ) -> bool {
@@ -430,7 +430,7 @@ impl ReleaseManager {
         true
     }
 
-    fn present(&mut self, signed: &SignedHeader, contents: Contents, origin: bool) {
+    fn add_staged(&mut self, signed: &SignedHeader, contents: ManifestContents, origin: bool) {
         let id = signed.id();
         if !self.serve(signed, contents, StagingStep::Staged, origin) {
             self.unsigned.insert(id);
@@ -446,7 +446,7 @@ impl ReleaseManager {
 
     /// Requests a release's missing chunks as if for the first time. After a long stall, the neighbors may have wrong
     /// information about this node.
-    pub fn ask_anew(&mut self, release: ReleaseId) {
+    pub fn request_again(&mut self, release: ReleaseId) {
         let fetching = |local: &&LocalRelease| matches!(local.step, StagingStep::FetchingContent);
         if self.releases.get(&release).filter(fetching).is_some() {
             self.outputs.push_back(ReleaseOutput::Store(StoreCommand::Prepare { release }));
@@ -473,19 +473,19 @@ impl ReleaseManager {
     }
 
     /// Retries failed transfers whose pause is over.
-    pub fn wake(&mut self, now: Instant) {
-        let due = |local: &LocalRelease| matches!(local.step, StagingStep::Failed { again_at, .. } if again_at <= now);
+    pub fn retry_failed(&mut self, now: Instant) {
+        let due = |local: &LocalRelease| matches!(local.step, StagingStep::Failed { retry_at: again_at, .. } if again_at <= now);
         let due: Vec<_> =
             self.releases.iter().filter(|(_, it)| due(it)).map(|(id, _)| *id).collect();
         for id in due {
-            self.begin(id);
+            self.start_fetch(id);
         }
     }
 
-    /// Returns when [`ReleaseManager::wake`] has something to do.
+    /// Returns when [`ReleaseManager::retry_failed`] has something to do.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let again_at = |local: &LocalRelease| match local.step {
-            StagingStep::Failed { again_at, .. } => Some(again_at),
+            StagingStep::Failed { retry_at: again_at, .. } => Some(again_at),
             _ => None,
         };
         self.releases.values().map(again_at).fold(None, earliest)
@@ -541,17 +541,17 @@ impl ReleaseManager {
     }
 
     /// Returns the errors of releases whose last attempt failed, or that wait for their repair.
-    pub fn troubles(&self) -> impl Iterator<Item = (ReleaseId, String)> {
+    pub fn errors(&self) -> impl Iterator<Item = (ReleaseId, String)> {
         self.releases.iter().filter_map(|(id, local)| match &local.step {
             StagingStep::Failed { reason, .. } => {
-                Some((*id, text::shorten(reason, TROUBLE_BYTES_MAX)))
+                Some((*id, text::shorten(reason, ERROR_BYTES_MAX)))
             }
             StagingStep::Staged | StagingStep::Checking { .. } => None,
             _ => local
                 .damage
                 .as_ref()
                 .or(local.failure.as_ref())
-                .map(|it| (*id, text::shorten(it, TROUBLE_BYTES_MAX))),
+                .map(|error| (*id, text::shorten(error, ERROR_BYTES_MAX))),
         })
     }
 

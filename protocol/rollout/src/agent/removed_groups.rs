@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::agent::controller::timing::REPEAT;
+use crate::agent::controller::timing::REPEAT_INTERVAL;
 use baton_base::id::GroupName;
 use baton_base::time::Instant;
 
 /// Remains of the service of a removed group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remains {
+pub enum ServiceRemains {
     /// Nothing runs, so the releases may go.
     Nothing,
     /// An adopted unit runs on, and needs its release.
@@ -31,18 +31,18 @@ impl RemovedGroups {
     }
 
     /// Records that nothing of a group is left to do on this server.
-    pub(super) fn cleared(&mut self, now: Instant, name: GroupName) {
-        self.0.entry(name).and_modify(|tell_at| *tell_at = Some(now));
+    pub(super) fn mark_cleared(&mut self, now: Instant, name: GroupName) {
+        self.0.entry(name).and_modify(|report_at| *report_at = Some(now));
     }
 
     /// Returns the groups of which the log is to be told now.
-    pub(super) fn due(&mut self, now: Instant) -> Vec<GroupName> {
-        let due = self.0.iter_mut().filter(|(_, tell_at)| tell_at.is_some_and(|at| at <= now));
-        let tell = |(name, tell_at): (&GroupName, &mut Option<Instant>)| {
-            *tell_at = Some(now.after(REPEAT));
+    pub(super) fn take_due(&mut self, now: Instant) -> Vec<GroupName> {
+        let due = self.0.iter_mut().filter(|(_, report_at)| report_at.is_some_and(|at| at <= now));
+        let reschedule = |(name, report_at): (&GroupName, &mut Option<Instant>)| {
+            *report_at = Some(now.after(REPEAT_INTERVAL));
             name.clone()
         };
-        due.map(tell).collect()
+        due.map(reschedule).collect()
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {

@@ -5,21 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::agent::balancer::{BalancerReading, BalancerStatus};
+use crate::agent::config_warning::BalancerConfigWarning;
 use crate::agent::gates::GateReadings;
-use crate::agent::remark::Remark;
-use crate::agent::requests::Details;
-use crate::agent::visit::real_site::SiteVisit;
-use crate::agent::visit::{Site, VisitReport};
-use crate::agent::worker_orders::Orders;
-use crate::fleet::suspension::Closure;
-use crate::released_text;
+use crate::agent::request_counts::Details;
+use crate::agent::visit::real_site::SiteVisitResult;
+use crate::agent::visit::{BalancerSite, VisitReport};
+use crate::agent::worker_limits::WorkerLimitsByGroup;
+use crate::cluster::suspension::ClosureReport;
+use crate::legacy_text;
 use crate::slot::Slot;
 use baton_base::codec::Field;
 use baton_base::id::{GroupName, Incarnation, PermitId, ReleaseId, RevisionId, RolloutId, Round};
 
 /// Answer to the leader's question. Also sent unasked when something changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct HealthReport {
     /// Last round in which a leader asked this node. The evidence is aged from the start of that round.
     pub round: Round,
     /// Current incarnation of the node.
@@ -43,25 +43,25 @@ pub struct Report {
     pub awaits_disk: BTreeSet<ReleaseId>,
     /// Lines in the configuration of the local balancer that work against baton.
     #[serde(with = "Field::<5>")]
-    pub remarks: BTreeMap<GroupName, Vec<Remark>>,
+    pub remarks: BTreeMap<GroupName, Vec<BalancerConfigWarning>>,
     /// Site that this balancer has in front of each group that it reaches by HTTP.
     #[serde(with = "Field::<5>")]
-    pub sites: BTreeMap<GroupName, Site>,
+    pub sites: BTreeMap<GroupName, BalancerSite>,
     /// Groups whose site in nginx is still the one that baton 0.5 has set up here.
     #[serde(with = "Field::<6>")]
     pub old_sites: BTreeSet<GroupName>,
     /// Visits of real sites that the leader has just ordered.
     #[serde(with = "Field::<6>")]
-    pub site_visits: BTreeMap<GroupName, SiteVisit>,
+    pub site_visits: BTreeMap<GroupName, SiteVisitResult>,
     /// Orders under which no forbidden worker runs here any more.
     #[serde(with = "Field::<6>")]
-    pub workers: Orders,
+    pub workers: WorkerLimitsByGroup,
     /// Sites that this balancer has closed, each with its maintenance.
     #[serde(with = "Field::<6>")]
-    pub closures: BTreeMap<GroupName, Closure>,
+    pub closures: BTreeMap<GroupName, ClosureReport>,
 }
 
-impl Report {
+impl HealthReport {
     /// Removes what a mesh below the sixth level cannot carry.
     pub(super) fn lower_to_fifth(&mut self) {
         (self.old_sites, self.site_visits, self.workers, self.closures) = Default::default();
@@ -80,9 +80,9 @@ impl Report {
 
     /// Removes what a mesh below the fifth level cannot carry.
     pub(super) fn lower_to_fourth(&mut self) {
-        self.services
-            .values_mut()
-            .for_each(|it| (it.visit, it.is_checked_as_whole) = (VisitReport::default(), false));
+        self.services.values_mut().for_each(|service| {
+            (service.visit, service.is_checked_as_whole) = (VisitReport::default(), false)
+        });
         self.sites.clear();
         self.remarks.clear();
         for reading in self.balancers.values_mut() {
@@ -96,7 +96,7 @@ impl Report {
     }
 
     /// Removes what a mesh below the fourth level cannot carry.
-    pub(super) fn lower(&mut self) {
+    pub(super) fn lower_to_third(&mut self) {
         self.awaits_disk.clear();
         for service in self.services.values_mut() {
             (service.failing, service.crashes, service.foreign_port) = (None, None, None);
@@ -114,7 +114,7 @@ impl Report {
     }
 
     /// Whether `other` has the same evidence for granting and beginning permits. Any change is reported at once.
-    pub fn says_the_same(&self, other: &Self) -> bool {
+    pub fn is_equivalent(&self, other: &Self) -> bool {
         self.services == other.services
             && self.staged == other.staged
             && self.incarnation == other.incarnation
@@ -133,7 +133,7 @@ pub struct ServiceReport {
     /// Release that runs, or is meant to run.
     pub release: Option<ReleaseId>,
     /// Availability of the service.
-    pub condition: Condition,
+    pub condition: ServiceCondition,
     /// Slot of that release.
     pub slot: Slot,
     /// Instance in the other slot.
@@ -146,7 +146,7 @@ pub struct ServiceReport {
     pub assets: Option<(ReleaseId, Result<(), String>)>,
     /// Kind of the failure, if the service is meant to run and does not pass its probe.
     #[serde(with = "Field::<4>")]
-    pub failing: Option<Failing>,
+    pub failing: Option<FailureExtent>,
     /// Crashes since the daemon has started.
     #[serde(with = "Field::<4>")]
     pub crashes: Option<CrashReport>,
@@ -204,7 +204,7 @@ pub const NOTES_MAX: usize = 6;
 
 /// Way in which a service fails its probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Failing {
+pub enum FailureExtent {
     /// The process was ready and still accepts connections, so it may serve some pages.
     Partly,
     /// The process has never got ready, refuses connections, or is gone.
@@ -224,7 +224,7 @@ pub struct CrashReport {
 
 impl ServiceReport {
     /// Returns the status of a service with one instance.
-    pub fn new(release: Option<ReleaseId>, condition: Condition) -> Self {
+    pub fn new(release: Option<ReleaseId>, condition: ServiceCondition) -> Self {
         Self {
             release,
             condition,
@@ -247,12 +247,12 @@ impl ServiceReport {
     }
 
     /// Returns the condition of the spare instance, if that runs `release`.
-    pub fn spare_on(&self, release: ReleaseId) -> Option<&Condition> {
+    pub fn spare_on(&self, release: ReleaseId) -> Option<&ServiceCondition> {
         self.spare.as_ref().filter(|spare| spare.release == release).map(|spare| &spare.condition)
     }
 
     /// Returns the condition of the instance that runs `release`.
-    pub fn condition_on(&self, release: ReleaseId) -> Option<&Condition> {
+    pub fn condition_on(&self, release: ReleaseId) -> Option<&ServiceCondition> {
         if self.release == Some(release) { Some(&self.condition) } else { self.spare_on(release) }
     }
 }
@@ -263,7 +263,7 @@ pub struct SpareReport {
     /// Release that runs, or is meant to run.
     pub release: ReleaseId,
     /// Readiness of the instance to take over.
-    pub condition: Condition,
+    pub condition: ServiceCondition,
     /// Whether the balancers may not have been told yet to send nothing to the instance.
     pub in_use: bool,
 }
@@ -277,9 +277,9 @@ pub struct MemoryShortage {
     pub available_mib: u64,
 }
 
-/// Availability of a service. Only [`Condition::Available`] is proof.
+/// Availability of a service. Only [`ServiceCondition::Available`] is proof.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Condition {
+pub enum ServiceCondition {
     /// Ready for `min_healthy` without a restart, and not being taken out of service.
     Available,
     /// No release is installed.
@@ -320,26 +320,26 @@ pub enum Condition {
 }
 
 /// Describes the connections that have outlasted a drain.
-pub fn left_open_in_words(count: u32) -> String {
+pub fn describe_left_open(count: u32) -> String {
     let subject = if count == 1 { "connection was" } else { "connections were" };
     format!("{count} {subject} still open after drain.timeout")
 }
 
-impl Condition {
+impl ServiceCondition {
     /// Returns a step after a drain that has left this many connections open. The number is part of the text, because every
     /// released daemon must be able to read the report.
     pub fn moving(step: &str, left_open: u32) -> Self {
         let step = match left_open {
             0 => step.to_owned(),
-            count => format!("{step}; {}", left_open_in_words(count)),
+            count => format!("{step}; {}", describe_left_open(count)),
         };
         Self::Moving { step }
     }
 
-    /// Returns the number that was given to [`Condition::moving`], unless it is 0.
+    /// Returns the number that was given to [`ServiceCondition::moving`], unless it is 0.
     pub fn left_open(&self) -> Option<u32> {
         let Self::Moving { step } = self else { return None };
-        released_text::step(step).left_open
+        legacy_text::parse_step(step).left_open
     }
 
     /// Whether the service is proven to serve.
@@ -350,7 +350,7 @@ impl Condition {
     /// Whether nothing is wrong with the service, and only time keeps it from being available.
     pub fn is_starting(&self) -> bool {
         match self {
-            Self::Moving { step } => released_text::step(step).is_starting,
+            Self::Moving { step } => legacy_text::parse_step(step).is_starting,
             other => matches!(other, Self::Settling | Self::Unseen),
         }
     }
@@ -361,13 +361,13 @@ impl Condition {
             Self::Unready { reason } | Self::Dead { reason } | Self::SwitchedOff { reason } => {
                 Some(reason)
             }
-            Self::Moving { step } => released_text::step(step).cause,
+            Self::Moving { step } => legacy_text::parse_step(step).cause,
             _ => None,
         }
     }
 
     /// Returns words that complete the sentence "The service is".
-    pub fn in_words(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             Self::Absent => "without an installed release".to_owned(),
             Self::Available | Self::AwaitsBalancer => "ready".to_owned(),

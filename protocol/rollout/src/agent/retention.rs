@@ -6,56 +6,56 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::fleet::group::Group;
-use crate::fleet::rollout::{Rollout, RolloutPhase};
+use crate::cluster::group::Group;
+use crate::cluster::rollout::{Rollout, RolloutPhase};
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, ReleaseId, Sequence, ServiceName};
 use baton_release::header::Header;
 
 /// Releases per service that are fetched or kept before a rollout brings them.
-const AHEAD_MAX: usize = 3;
+const PREFETCH_MAX: usize = 3;
 
 /// Releases that one group has had, according to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct History {
+pub struct ReleaseHistory {
     /// Service whose releases the group runs.
     pub service: ServiceName,
     /// Highest sequence that a rollout completed. No older release can be rolled out for the first time.
     pub sequence: Option<Sequence>,
     /// Releases that the group may go back to, the latest first.
-    pub returnable: Vec<ReleaseId>,
+    pub rollback_targets: Vec<ReleaseId>,
     /// Releases whose rollouts were rolled back.
     pub failed: BTreeSet<ReleaseId>,
 }
 
-impl History {
+impl ReleaseHistory {
     /// Returns the history of `group`, which runs releases of `service`.
-    pub fn of(group: &Group, service: ServiceName) -> Self {
-        let turned_back =
+    pub fn for_group(group: &Group, service: ServiceName) -> Self {
+        let is_rolled_back =
             |rollout: &&Rollout| matches!(rollout.phase, RolloutPhase::RolledBack { .. });
-        let failed = group.rollouts.iter().filter(turned_back).map(|rollout| rollout.release);
+        let failed = group.rollouts.iter().filter(is_rolled_back).map(|rollout| rollout.release);
         Self {
             service,
             sequence: group.sequence,
-            returnable: group.returnable().collect(),
+            rollback_targets: group.rollback_candidates().collect(),
             failed: failed.collect_set(),
         }
     }
 
     /// Whether a rollout can still bring this release to the group for the first time.
-    fn can_bring(&self, header: &Header) -> bool {
+    fn can_roll_out(&self, header: &Header) -> bool {
         self.service == header.service && self.sequence.is_none_or(|last| header.sequence > last)
     }
 }
 
 /// Whether a node whose groups have these histories fetches a release before any rollout needs it.
-pub fn is_ahead(histories: &BTreeMap<GroupName, History>, header: &Header) -> bool {
-    histories.values().any(|history| history.can_bring(header))
+pub fn should_prefetch(histories: &BTreeMap<GroupName, ReleaseHistory>, header: &Header) -> bool {
+    histories.values().any(|history| history.can_roll_out(header))
 }
 
 /// Returns the releases among `here` that are kept while there is room. The last is deleted first.
 pub fn optional_releases<'a>(
-    histories: &BTreeMap<GroupName, History>,
+    histories: &BTreeMap<GroupName, ReleaseHistory>,
     here: impl Iterator<Item = (ReleaseId, &'a Header)>,
 ) -> Vec<ReleaseId> {
     let failed = |release: &ReleaseId| histories.values().any(|it| it.failed.contains(release));
@@ -65,15 +65,15 @@ pub fn optional_releases<'a>(
         known.insert(release);
         // A node that only seeds for others has no group of that service.
         let for_others = histories.values().all(|history| history.service != header.service);
-        if for_others || is_ahead(histories, header) {
+        if for_others || should_prefetch(histories, header) {
             let rank = (!failed(&release), header.sequence, release);
             ahead.entry(&header.service).or_default().insert(rank);
         }
     }
-    let ahead = ahead.values().flat_map(|ranks| ranks.iter().rev().take(AHEAD_MAX));
+    let ahead = ahead.values().flat_map(|ranks| ranks.iter().rev().take(PREFETCH_MAX));
     let (good, bad): (Vec<_>, Vec<_>) = ahead.partition(|(good, ..)| *good);
     let release = |(_, _, release): &(bool, Sequence, ReleaseId)| *release;
-    let returnable = histories.values().flat_map(|history| &history.returnable).copied();
+    let returnable = histories.values().flat_map(|history| &history.rollback_targets).copied();
     let all = good.into_iter().map(release).chain(returnable).chain(bad.into_iter().map(release));
     all.filter(|release| known.remove(release)).collect() // each once, at its highest rank
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use baton_spec::route::{METHODS, fold_path};
+use baton_spec::route::{METHODS, normalize_path};
 
 /// Bytes of a route.
 pub const ROUTE_BYTES_MAX: usize = 110;
@@ -15,11 +15,11 @@ const ROUTES_MAX: usize = 1_024;
 
 /// Counts with a route in one reading of a balancer, for all its servers together, and at least for each.
 const COUNTS_MAX: usize = 512;
-const COUNTS_OF_SERVER_MIN: usize = 16;
+const COUNTS_PER_SERVER_MIN: usize = 16;
 
 /// End of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum RequestOutcome {
     /// The status was below 400.
     Served,
     /// The answer was a redirect that sets a cookie.
@@ -36,18 +36,19 @@ pub struct RouteCount {
     /// Route, such as `POST /orders/:id`; empty for all that a reading has no room for.
     pub route: String,
     /// End of the requests.
-    pub outcome: Outcome,
+    pub outcome: RequestOutcome,
     /// Number of the requests.
     pub count: u32,
 }
 
 /// Returns the route of a method and a path as in `GET /orders/17`; an empty one if the text is no such request.
-pub fn fold(request: &str) -> String {
+pub fn normalize(request: &str) -> String {
     let known = request
         .split_once(' ')
         .filter(|(method, path)| METHODS.contains(method) && path.starts_with('/'));
-    let mut route =
-        known.map(|(method, path)| format!("{method} {}", fold_path(path))).unwrap_or_default();
+    let mut route = known
+        .map(|(method, path)| format!("{method} {}", normalize_path(path)))
+        .unwrap_or_default();
     route.truncate(ROUTE_BYTES_MAX);
     route
 }
@@ -92,7 +93,7 @@ impl<V: Default> RouteTable<V> {
     /// Returns the requests of one among `servers` as a reading can carry them.
     pub fn summarize(
         &mut self,
-        ended: BTreeMap<(String, Outcome), u32>,
+        ended: BTreeMap<(String, RequestOutcome), u32>,
         servers: usize,
     ) -> Vec<RouteCount> {
         let mut counts =
@@ -101,12 +102,13 @@ impl<V: Default> RouteTable<V> {
                 outcome,
                 count,
             }));
-        for served in counts.iter().filter(|ended| ended.outcome <= Outcome::CookieRedirect) {
+        for served in counts.iter().filter(|ended| ended.outcome <= RequestOutcome::CookieRedirect)
+        {
             self.touch(&served.route, true);
         }
         counts.sort_by_cached_key(|ended| self.rank(&ended.route));
         let (room, mut others) =
-            ((COUNTS_MAX / servers.max(1)).max(COUNTS_OF_SERVER_MIN), BTreeMap::new());
+            ((COUNTS_MAX / servers.max(1)).max(COUNTS_PER_SERVER_MIN), BTreeMap::new());
         for RouteCount { outcome, count, .. } in counts.drain(room.min(counts.len())..) {
             *others.entry(outcome).or_default() += count;
         }
@@ -130,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_secrets_and_signs_are_folded_and_names_stay() {
+    fn ids_secrets_and_symbols_are_replaced_and_names_stay() {
         for (request, route) in [
             ("GET /", "GET /"),
             ("POST /api/v2/orders/7/add-to-cart/?a=1", "POST /api/v2/orders/:id/add-to-cart/"),
@@ -142,20 +144,22 @@ mod tests {
             ("GET /<!here> `x`/größe.ö", "GET /:id/:id"),
             ("`id` /", ""),
         ] {
-            assert_eq!(fold(request), route);
+            assert_eq!(normalize(request), route);
         }
     }
 
     #[test]
-    fn a_scanner_crowds_out_no_known_route_whatever_it_is_answered() {
+    fn scanner_never_evicts_a_known_route() {
         let mut table = RouteTable::<()>::default();
         let known = |outcome| (("GET /z".to_owned(), outcome), 1);
-        (0..2).for_each(|_| drop(table.summarize([known(Outcome::Served)].into(), 2)));
+        (0..2).for_each(|_| drop(table.summarize([known(RequestOutcome::Served)].into(), 2)));
         for (round, outcome) in
-            [Outcome::Served, Outcome::Error(404), Outcome::Error(500)].into_iter().enumerate()
+            [RequestOutcome::Served, RequestOutcome::Error(404), RequestOutcome::Error(500)]
+                .into_iter()
+                .enumerate()
         {
             let scan = (0..5_000).map(|path| ((format!("GET /{round}/{path}"), outcome), 1));
-            let counts = table.summarize(scan.chain([known(Outcome::Hung)]).collect(), 2);
+            let counts = table.summarize(scan.chain([known(RequestOutcome::Hung)]).collect(), 2);
             assert_eq!((counts[0].route.as_str(), counts.len()), ("GET /z", COUNTS_MAX / 2 + 1));
             assert_eq!(counts.iter().map(|ended| ended.count).sum::<u32>(), 5_001);
             assert!(table.iter().count() <= ROUTES_MAX);

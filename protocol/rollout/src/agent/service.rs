@@ -6,13 +6,13 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::report::MemoryShortage;
-use crate::agent::visit::Tour;
+use crate::agent::visit::VisitResult;
 use baton_base::backoff::Backoff;
 use baton_base::id::{ReleaseId, RevisionId};
 use baton_base::time::Instant;
 
 /// Pauses before a service that ended by itself is restarted.
-const RESTARTS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
 /// Consecutive restarts without getting ready after which a service is given up. With the pauses between them this
 /// takes half a minute, longer than a passing fault.
@@ -42,13 +42,13 @@ impl From<String> for ProbeFailure {
 }
 
 /// Shortest pause between two probes of a service that has just started, and the share of its time so far that the pause takes.
-const FIRST_PROBES_EVERY: Duration = Duration::from_millis(50);
-const FIRST_PROBES_SHARE: u32 = 8;
+const STARTUP_PROBE_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const STARTUP_PROBE_DIVISOR: u32 = 8;
 
 /// Returns the pause between two probes of a service that has not been ready since its start, `age` ago. It grows to the
 /// `interval` of the release, so that a start is noticed soon after its end, and a slow one gets few further probes.
-pub fn pause_until_ready(age: Duration, interval: Duration) -> Duration {
-    (age / FIRST_PROBES_SHARE).max(FIRST_PROBES_EVERY).min(interval)
+pub fn startup_probe_interval(age: Duration, interval: Duration) -> Duration {
+    (age / STARTUP_PROBE_DIVISOR).max(STARTUP_PROBE_INTERVAL_MIN).min(interval)
 }
 
 /// Events of a service, reported by the runtime.
@@ -123,7 +123,7 @@ pub enum ServiceEvent {
     /// Names of the group's settings for which this server has values of its own.
     Overrides(Vec<String>),
     /// Result of the visit with this number.
-    Visited(u64, Tour),
+    Visited(u64, VisitResult),
     /// The process listens only on this address, which no other machine can reach. This comes before its first successful probe.
     ListensLocally(IpAddr),
     /// Whether a balancer checks the health path of the whole server, and asks for no single slot.
@@ -154,7 +154,7 @@ pub enum WorkerState {
 
 /// State of a service's process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Process {
+pub enum InstanceProcess {
     /// The runtime has not reported yet.
     #[default]
     Unknown,
@@ -182,11 +182,11 @@ pub enum Process {
         /// Problem seen by the last probe.
         unready: Option<String>,
         /// Time of the last probe, or of the start.
-        looked_at: Instant,
+        probed_at: Instant,
     },
 }
 
-impl Process {
+impl InstanceProcess {
     /// Handles an event of the runtime.
     pub fn observe(&mut self, now: Instant, event: &ServiceEvent) {
         match event {
@@ -195,7 +195,7 @@ impl Process {
                     release: *release,
                     ready_since: None,
                     unready: None,
-                    looked_at: now,
+                    probed_at: now,
                 };
             }
             ServiceEvent::Found { running: None } | ServiceEvent::Retired => {
@@ -209,8 +209,8 @@ impl Process {
             ServiceEvent::SwitchedOff { reason } => {
                 *self = Self::SwitchedOff { reason: reason.clone() };
             }
-            ServiceEvent::Probed(result) => self.probed(now, result),
-            ServiceEvent::Ending { reason } => self.probed(now, &Err(reason.clone().into())),
+            ServiceEvent::Probed(result) => self.on_probe(now, result),
+            ServiceEvent::Ending { reason } => self.on_probe(now, &Err(reason.clone().into())),
             ServiceEvent::Connections(_)
             | ServiceEvent::Outdated(_)
             | ServiceEvent::Memory(_)
@@ -229,8 +229,8 @@ impl Process {
         }
     }
 
-    fn probed(&mut self, now: Instant, result: &Result<(), ProbeFailure>) {
-        let Self::Running { ready_since, unready, looked_at, .. } = self else { return };
+    fn on_probe(&mut self, now: Instant, result: &Result<(), ProbeFailure>) {
+        let Self::Running { ready_since, unready, probed_at: looked_at, .. } = self else { return };
         *looked_at = now;
         match result {
             Ok(()) => {
@@ -244,11 +244,11 @@ impl Process {
         }
     }
 
-    /// Withdraws readiness if the last probe is older than `patience`: the machine may have slept, and the service with
+    /// Withdraws readiness if the last probe is older than `max_age`: the machine may have slept, and the service with
     /// it.
-    pub fn suspect(&mut self, now: Instant, patience: Duration) {
-        if let Self::Running { ready_since, looked_at, .. } = self
-            && now.since(*looked_at) > patience
+    pub fn expire_readiness(&mut self, now: Instant, max_age: Duration) {
+        if let Self::Running { ready_since, probed_at: looked_at, .. } = self
+            && now.since(*looked_at) > max_age
         {
             *ready_since = None;
         }
@@ -262,16 +262,16 @@ impl Process {
         }
     }
 
-    /// Returns since when `wanted` has been ready without a break.
-    pub fn ready_since(&self, wanted: ReleaseId) -> Option<Instant> {
+    /// Returns since when `expected` has been ready without a break.
+    pub fn ready_since(&self, expected: ReleaseId) -> Option<Instant> {
         match self {
-            Self::Running { release, ready_since, .. } if *release == wanted => *ready_since,
+            Self::Running { release, ready_since, .. } if *release == expected => *ready_since,
             _ => None,
         }
     }
 
     /// Whether no probe has run since the process or the daemon started, or for too long.
-    pub fn is_unseen(&self) -> bool {
+    pub fn is_unprobed(&self) -> bool {
         matches!(self, Self::Unknown | Self::Running { ready_since: None, unready: None, .. })
     }
 
@@ -286,7 +286,7 @@ impl Process {
     }
 
     /// Describes why the service is not ready.
-    pub fn complaint(&self) -> String {
+    pub fn unready_reason(&self) -> String {
         match self {
             Self::Unknown => "not looked at yet".to_owned(),
             Self::Stopped { reason: Some(reason) } | Self::SwitchedOff { reason } => reason.clone(),
@@ -301,48 +301,48 @@ impl Process {
 /// Policy for restarting a service that ended by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestartPolicy {
-    ends: Backoff,
+    exits: Backoff,
     due: Option<Instant>,
 }
 
 impl Default for RestartPolicy {
     fn default() -> Self {
-        Self { ends: RESTARTS, due: None }
+        Self { exits: RESTART_BACKOFF, due: None }
     }
 }
 
 impl RestartPolicy {
     /// Records that the service ended by itself at `now`.
-    pub fn ended(&mut self, now: Instant) {
-        let pause = self.ends.fail();
+    pub fn record_exit(&mut self, now: Instant) {
+        let pause = self.exits.fail();
         self.due = (!self.is_given_up()).then(|| now.after(pause));
     }
 
     /// Whether the service has ended by itself since it was last ready.
-    pub fn has_ended(&self) -> bool {
-        self.ends.failures() > 0
+    pub fn has_exited(&self) -> bool {
+        self.exits.failures() > 0
     }
 
     /// Whether the service was given up.
     pub fn is_given_up(&self) -> bool {
-        self.ends.failures() > RESTARTS_MAX
+        self.exits.failures() > RESTARTS_MAX
     }
 
     /// Gives the service up, because its supervisor has done so.
     pub fn give_up(&mut self) {
         while !self.is_given_up() {
-            self.ends.fail();
+            self.exits.fail();
         }
         self.due = None;
     }
 
     /// Returns when to restart the service.
-    pub fn due(&self) -> Option<Instant> {
+    pub fn restart_at(&self) -> Option<Instant> {
         self.due
     }
 
     /// Records that the service was restarted.
-    pub fn started(&mut self) {
+    pub fn record_start(&mut self) {
         self.due = None;
     }
 
@@ -357,10 +357,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_is_noticed_within_an_eighth_of_its_time_by_few_further_probes() {
+    fn startup_probes_notice_readiness_quickly_and_stay_few() {
         let (interval, mut age, mut probes) = (Duration::from_secs(1), Duration::ZERO, 0);
         while age < Duration::from_secs(60) {
-            let pause = pause_until_ready(age, interval);
+            let pause = startup_probe_interval(age, interval);
             assert!(pause <= (age / 8).max(Duration::from_millis(50)) && pause <= interval);
             (age, probes) = (age + pause, probes + 1);
         }

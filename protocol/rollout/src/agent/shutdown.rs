@@ -13,38 +13,38 @@ use core::time::Duration;
 
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
-use baton_spec::service::Drain;
+use baton_spec::service::DrainSpec;
 
 /// Reason why a service is not ready from the start of the shutdown on.
 pub const REASON: &str = "the server is shutting down";
 
 /// Least time that a balancer gets to see that the service goes: HAProxy asks an agent every 2 s by default. A longer
 /// `balancer_delay` wins.
-const BALANCER_SEES_WITHIN: Duration = Duration::from_secs(3);
+const BALANCER_DELAY_MIN: Duration = Duration::from_secs(3);
 
 /// Time for the hook. The drain and the stop must still fit into systemd's 90 s.
-const HOOK_WITHIN: Duration = Duration::from_secs(10);
+const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause between two counts of the unanswered requests.
-const COUNT_EVERY: Duration = Duration::from_millis(100);
+const COUNT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Task of the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ShutdownStep {
     /// Report a failed probe with [`REASON`], and let the agent check answer "down". Do not report that the service has ended,
     /// because an end would count against its release.
     Withdraw,
     /// Run the hook `before_drain`, if there is one.
     RunHook {
         /// Time after which the hook is given up.
-        within: Duration,
+        timeout: Duration,
     },
     /// Do nothing for this time.
     Wait(Duration),
     /// Count the requests that wait for an answer.
     Count {
         /// Time after which the count is given up.
-        within: Duration,
+        timeout: Duration,
     },
     /// Stop the service. This is the last step.
     Stop,
@@ -65,14 +65,14 @@ pub enum Input {
 
 /// Wait that was given up, with its time limit. The driver logs it as a warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Overdue {
+pub enum ShutdownTimeout {
     /// The hook still runs.
     Hook(Duration),
     /// Some requests are still unanswered.
     Requests(Duration),
 }
 
-impl fmt::Display for Overdue {
+impl fmt::Display for ShutdownTimeout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Hook(limit) => write!(f, "the hook before_drain has not ended within {limit:?}"),
@@ -102,35 +102,35 @@ pub struct ShutdownDrain {
 
 impl ShutdownDrain {
     /// Begins the drain, with the settings of the running release.
-    pub fn new(drain: &Drain, has_agent_check: bool) -> Self {
+    pub fn new(drain: &DrainSpec, has_agent_check: bool) -> Self {
         let delay = match has_agent_check && !mutant::active(Mutant::ShutdownUnseen) {
-            true => drain.balancer_delay.max(BALANCER_SEES_WITHIN),
+            true => drain.balancer_delay.max(BALANCER_DELAY_MIN),
             false => drain.balancer_delay,
         };
         Self { state: State::Withdrawing, delay, timeout: drain.timeout }
     }
 
     /// Returns the present step. Its times count from the last call of [`Self::handle`].
-    pub fn step(&self) -> Step {
+    pub fn step(&self) -> ShutdownStep {
         match self.state {
-            State::Withdrawing => Step::Withdraw,
-            State::RunningHook => Step::RunHook { within: HOOK_WITHIN },
-            State::AwaitingBalancers => Step::Wait(self.delay),
-            State::Counting { left, .. } => Step::Count { within: left },
-            State::Pausing { left, .. } => Step::Wait(left.min(COUNT_EVERY)),
-            State::Stopping => Step::Stop,
+            State::Withdrawing => ShutdownStep::Withdraw,
+            State::RunningHook => ShutdownStep::RunHook { timeout: HOOK_TIMEOUT },
+            State::AwaitingBalancers => ShutdownStep::Wait(self.delay),
+            State::Counting { left, .. } => ShutdownStep::Count { timeout: left },
+            State::Pausing { left, .. } => ShutdownStep::Wait(left.min(COUNT_INTERVAL)),
+            State::Stopping => ShutdownStep::Stop,
         }
     }
 
     /// Ends the present step, and returns the wait that is given up by that. An input that belongs to another step is ignored.
-    pub fn handle(&mut self, now: Instant, input: Input) -> Option<Overdue> {
+    pub fn handle(&mut self, now: Instant, input: Input) -> Option<ShutdownTimeout> {
         let mut overdue = None;
         self.state = match (self.state, input) {
             (State::Withdrawing, Input::Withdrawn) => State::RunningHook,
             // The delay begins only now, because the hook may be what tells the balancer.
             (State::RunningHook, Input::HookEnded) => State::AwaitingBalancers,
             (State::RunningHook, Input::Timeout) => {
-                overdue = Some(Overdue::Hook(HOOK_WITHIN));
+                overdue = Some(ShutdownTimeout::Hook(HOOK_TIMEOUT));
                 State::AwaitingBalancers
             }
             (State::AwaitingBalancers, Input::Timeout) => {
@@ -146,7 +146,7 @@ impl ShutdownDrain {
                 State::Counting { until, left: until.since(now) }
             }
             (State::Counting { .. } | State::Pausing { .. }, Input::Timeout) => {
-                overdue = Some(Overdue::Requests(self.timeout));
+                overdue = Some(ShutdownTimeout::Requests(self.timeout));
                 State::Stopping
             }
             (state, _) => state,
@@ -167,7 +167,7 @@ mod tests {
 
     /// Returns a drain whose hook runs, with a timeout of 30 s.
     fn withdrawn(balancer_delay: Duration, has_agent_check: bool) -> ShutdownDrain {
-        let settings = Drain {
+        let settings = DrainSpec {
             listen: None,
             timeout: 30 * SECOND,
             balancer_delay,
@@ -175,9 +175,9 @@ mod tests {
             on_timeout: Default::default(),
         };
         let mut drain = ShutdownDrain::new(&settings, has_agent_check);
-        assert_eq!(drain.step(), Step::Withdraw);
+        assert_eq!(drain.step(), ShutdownStep::Withdraw);
         assert_eq!(drain.handle(at(0), Input::Withdrawn), None);
-        assert_eq!(drain.step(), Step::RunHook { within: 10 * SECOND });
+        assert_eq!(drain.step(), ShutdownStep::RunHook { timeout: 10 * SECOND });
         drain
     }
 
@@ -186,18 +186,18 @@ mod tests {
         let mut drain = withdrawn(SECOND, true);
         drain.handle(at(1000), Input::HookEnded);
         drain.handle(at(4000), Input::Timeout);
-        assert_eq!(drain.step(), Step::Count { within: 30 * SECOND });
+        assert_eq!(drain.step(), ShutdownStep::Count { timeout: 30 * SECOND });
         drain
     }
 
     #[test]
-    fn a_balancer_that_asks_the_agent_gets_three_seconds_at_least() {
+    fn balancer_with_agent_check_gets_at_least_three_seconds() {
         for (delay, has_agent_check, wait) in
             [(0, false, 0), (1, false, 1), (1, true, 3), (8, true, 8)]
         {
             let mut drain = withdrawn(delay * SECOND, has_agent_check);
             assert_eq!(drain.handle(at(500), Input::HookEnded), None);
-            assert_eq!(drain.step(), Step::Wait(wait * SECOND));
+            assert_eq!(drain.step(), ShutdownStep::Wait(wait * SECOND));
         }
     }
 
@@ -207,41 +207,44 @@ mod tests {
         let overdue = drain.handle(at(10_000), Input::Timeout).unwrap();
         assert_eq!(overdue.to_string(), "the hook before_drain has not ended within 10s");
         assert_eq!(drain.handle(at(10_001), Input::HookEnded), None);
-        assert_eq!(drain.step(), Step::Wait(3 * SECOND));
+        assert_eq!(drain.step(), ShutdownStep::Wait(3 * SECOND));
     }
 
     #[test]
     fn the_service_stops_when_its_last_request_is_answered() {
         let mut drain = counting();
         drain.handle(at(4000), Input::Counted(Some(2)));
-        assert_eq!(drain.step(), Step::Wait(COUNT_EVERY));
+        assert_eq!(drain.step(), ShutdownStep::Wait(COUNT_INTERVAL));
         drain.handle(at(4100), Input::Timeout);
-        assert_eq!(drain.step(), Step::Count { within: Duration::from_millis(29_900) });
+        assert_eq!(drain.step(), ShutdownStep::Count { timeout: Duration::from_millis(29_900) });
         assert_eq!(drain.handle(at(4100), Input::Counted(Some(0))), None);
-        assert_eq!(drain.step(), Step::Stop);
+        assert_eq!(drain.step(), ShutdownStep::Stop);
     }
 
     #[test]
     fn requests_that_cannot_be_counted_are_not_waited_for() {
         let mut drain = counting();
         assert_eq!(drain.handle(at(4000), Input::Counted(None)), None);
-        assert_eq!(drain.step(), Step::Stop);
+        assert_eq!(drain.step(), ShutdownStep::Stop);
     }
 
     #[test]
     fn unanswered_requests_get_the_whole_timeout_and_no_more() {
         let mut drain = counting();
         drain.handle(at(33_960), Input::Counted(Some(1)));
-        assert_eq!(drain.step(), Step::Wait(Duration::from_millis(40)));
+        assert_eq!(drain.step(), ShutdownStep::Wait(Duration::from_millis(40)));
         let overdue = drain.handle(at(34_000), Input::Timeout).unwrap();
         assert_eq!(overdue.to_string(), "requests are not answered within 30s");
-        assert_eq!(drain.step(), Step::Stop);
+        assert_eq!(drain.step(), ShutdownStep::Stop);
     }
 
     #[test]
     fn a_count_that_hangs_ends_with_the_timeout() {
         let mut drain = counting();
-        assert_eq!(drain.handle(at(34_000), Input::Timeout), Some(Overdue::Requests(30 * SECOND)));
-        assert_eq!(drain.step(), Step::Stop);
+        assert_eq!(
+            drain.handle(at(34_000), Input::Timeout),
+            Some(ShutdownTimeout::Requests(30 * SECOND))
+        );
+        assert_eq!(drain.step(), ShutdownStep::Stop);
     }
 }

@@ -1,10 +1,10 @@
 //! Task of a release that this server runs. It is started at most once under its permit, whatever happens to the daemon.
 
-use crate::agent::begin::{Beginning, HolderOutput};
-use crate::agent::controller::timing::REPEAT;
-use crate::fleet::command::{CloseProof, Command};
-use crate::fleet::permit::PermitPhase;
-use crate::fleet::task::{TaskOutcome, TaskRun};
+use crate::agent::controller::timing::REPEAT_INTERVAL;
+use crate::agent::handshake::{HolderOutput, PermitHandshake};
+use crate::cluster::command::{CloseProof, ClusterCommand};
+use crate::cluster::permit::PermitPhase;
+use crate::cluster::task::{TaskOutcome, TaskRun};
 use baton_base::id::{Incarnation, Nonce, PermitId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
@@ -34,11 +34,11 @@ pub enum TaskAction {
 pub(super) struct TaskHolder {
     held: Option<HeldTask>,
     /// Progress until the task may start.
-    beginning: Beginning,
+    handshake: PermitHandshake,
     /// Permit under which the runtime was told to start or to find the task.
-    ordered: Option<PermitId>,
+    dispatched: Option<PermitId>,
     /// Result, until the permit is closed.
-    ended: Option<(PermitId, TaskOutcome)>,
+    result: Option<(PermitId, TaskOutcome)>,
     repeat_at: Instant,
     action: Option<TaskAction>,
 }
@@ -49,9 +49,9 @@ impl TaskHolder {
     pub(super) fn new(nonce: Nonce) -> Self {
         Self {
             held: None,
-            beginning: Beginning::without_journal(nonce),
-            ordered: None,
-            ended: None,
+            handshake: PermitHandshake::without_journal(nonce),
+            dispatched: None,
+            result: None,
             repeat_at: Instant::ZERO,
             action: None,
         }
@@ -65,7 +65,7 @@ impl TaskHolder {
     /// Follows the log.
     pub(super) fn follow(&mut self, held: Option<HeldTask>) {
         if held.as_ref().map(|held| held.permit) != self.permit() {
-            self.beginning.stop();
+            self.handshake.stop();
         }
         self.held = held;
     }
@@ -74,15 +74,15 @@ impl TaskHolder {
     pub(super) fn advance(&mut self, now: Instant, incarnation: Option<Incarnation>) {
         let Some(incarnation) = incarnation else { return };
         let Some(HeldTask { permit, phase, run }) = self.held.clone() else { return };
-        if let Some((_, outcome)) = self.ended.as_ref().filter(|(ended, _)| *ended == permit) {
+        if let Some((_, outcome)) = self.result.as_ref().filter(|(ended, _)| *ended == permit) {
             if now >= self.repeat_at {
-                self.repeat_at = now.after(REPEAT);
+                self.repeat_at = now.after(REPEAT_INTERVAL);
                 let proof = CloseProof::TaskEnded(outcome.clone());
-                self.beginning.propose(Command::Close { permit, incarnation, proof });
+                self.handshake.propose(ClusterCommand::Close { permit, incarnation, proof });
             }
             return;
         }
-        if self.ordered == Some(permit) {
+        if self.dispatched == Some(permit) {
             return;
         }
         let is_earlier = match phase {
@@ -90,35 +90,35 @@ impl TaskHolder {
             PermitPhase::Begun { incarnation: begun, .. } => begun != incarnation,
         };
         if is_earlier && !mutant::active(Mutant::TaskForgotten) {
-            return self.order(permit, TaskAction::Find(permit, run));
+            return self.dispatch(permit, TaskAction::Find(permit, run));
         }
-        self.beginning.advance(now, incarnation, permit, phase);
-        if self.beginning.has_begun() {
-            self.order(permit, TaskAction::Start(permit, run));
+        self.handshake.advance(now, incarnation, permit, phase);
+        if self.handshake.has_begun() {
+            self.dispatch(permit, TaskAction::Start(permit, run));
         }
     }
 
-    fn order(&mut self, permit: PermitId, action: TaskAction) {
-        self.ordered = Some(permit);
+    fn dispatch(&mut self, permit: PermitId, action: TaskAction) {
+        self.dispatched = Some(permit);
         self.action = Some(action);
     }
 
     /// Takes the result of a task. The permit of an earlier task may have been closed by a person while it still ran.
-    pub(super) fn ended(&mut self, now: Instant, permit: PermitId, outcome: TaskOutcome) {
+    pub(super) fn on_ended(&mut self, now: Instant, permit: PermitId, outcome: TaskOutcome) {
         if self.permit() == Some(permit) {
-            self.ended = Some((permit, outcome));
+            self.result = Some((permit, outcome));
             self.repeat_at = now;
         }
     }
 
     /// Repeats the request to begin soon, as the leader rejected it.
-    pub(super) fn not_taken(&mut self, now: Instant) {
-        self.beginning.not_taken(now);
+    pub(super) fn on_rejected(&mut self, now: Instant) {
+        self.handshake.on_rejected(now);
     }
 
     /// Returns the next command for the leader.
-    pub(super) fn poll_command(&mut self) -> Option<Command> {
-        match self.beginning.poll_output()? {
+    pub(super) fn poll_command(&mut self) -> Option<ClusterCommand> {
+        match self.handshake.poll_output()? {
             HolderOutput::Propose(command) => Some(command),
             HolderOutput::Persist(_) => None,
         }
@@ -131,10 +131,10 @@ impl TaskHolder {
     /// Returns when [`TaskHolder::advance`] has something to do without any input.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let permit = self.permit()?;
-        match &self.ended {
+        match &self.result {
             Some((ended, _)) if *ended == permit => Some(self.repeat_at),
-            _ if self.ordered == Some(permit) => None,
-            _ => self.beginning.poll_timeout(permit),
+            _ if self.dispatched == Some(permit) => None,
+            _ => self.handshake.poll_timeout(permit),
         }
     }
 }
@@ -171,7 +171,7 @@ mod tests {
         }
 
         /// Lets a second pass, in which the log commits each request to begin.
-        fn passes(&mut self) {
+        fn tick(&mut self) {
             self.now = self.now.after(Duration::from_secs(1));
             for _ in 0..4 {
                 let held = HeldTask { permit: PERMIT, phase: self.phase, run: run() };
@@ -179,10 +179,10 @@ mod tests {
                 self.holder.advance(self.now, Some(self.incarnation));
                 while let Some(command) = self.holder.poll_command() {
                     match command {
-                        Command::Begin { incarnation, nonce, .. } => {
+                        ClusterCommand::Begin { incarnation, nonce, .. } => {
                             self.phase = PermitPhase::Begun { incarnation, nonce };
                         }
-                        Command::Close { proof, .. } => self.proofs.push(proof),
+                        ClusterCommand::Close { proof, .. } => self.proofs.push(proof),
                         other => panic!("{other:?}"),
                     }
                 }
@@ -194,32 +194,34 @@ mod tests {
     #[test]
     fn a_task_starts_once_and_its_result_is_reported_until_the_permit_closes() {
         let mut node = Node::new(1, PermitPhase::Granted);
-        (0..20).for_each(|_| node.passes());
+        (0..20).for_each(|_| node.tick());
         assert_eq!(node.actions, [TaskAction::Start(PERMIT, run())]);
         assert_eq!(node.proofs, []);
-        node.holder.ended(node.now, PERMIT, TaskOutcome::Succeeded);
-        (0..3).for_each(|_| node.passes());
+        node.holder.on_ended(node.now, PERMIT, TaskOutcome::Succeeded);
+        (0..3).for_each(|_| node.tick());
         assert!(node.proofs.len() > 1);
-        assert!(node.proofs.iter().all(|it| *it == CloseProof::TaskEnded(TaskOutcome::Succeeded)));
+        assert!(
+            node.proofs.iter().all(|proof| *proof == CloseProof::TaskEnded(TaskOutcome::Succeeded))
+        );
     }
 
     #[test]
     fn a_restarted_daemon_looks_for_the_task_and_never_starts_it_again() {
         let earlier = PermitPhase::Begun { incarnation: Incarnation(1), nonce: Nonce(5) };
         let mut node = Node::new(2, earlier);
-        (0..20).for_each(|_| node.passes());
+        (0..20).for_each(|_| node.tick());
         assert_eq!(node.actions, [TaskAction::Find(PERMIT, run())]);
     }
 
     #[test]
-    fn the_result_of_an_earlier_task_is_not_taken_for_that_of_this_one() {
+    fn result_of_an_earlier_task_is_ignored() {
         let mut node = Node::new(1, PermitPhase::Granted);
-        node.passes();
-        node.holder.ended(node.now, PERMIT, TaskOutcome::Succeeded);
+        node.tick();
+        node.holder.on_ended(node.now, PERMIT, TaskOutcome::Succeeded);
         let earlier = PermitId { granted_at: LogIndex(3), ordinal: 0 };
         let reason = "its server was fenced".to_owned();
-        node.holder.ended(node.now, earlier, TaskOutcome::Unknown { reason });
-        node.passes();
+        node.holder.on_ended(node.now, earlier, TaskOutcome::Unknown { reason });
+        node.tick();
         assert_eq!(node.proofs, [CloseProof::TaskEnded(TaskOutcome::Succeeded)]);
     }
 }

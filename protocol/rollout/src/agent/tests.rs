@@ -5,7 +5,7 @@ mod maintenance;
 mod permits;
 mod releases;
 mod units;
-mod watched;
+mod watched_balancers;
 mod workers;
 
 use core::time::Duration;
@@ -13,14 +13,14 @@ use core::time::Duration;
 use super::controller::{Assignment, HeldPermit};
 use super::desired_state::DesiredState;
 use super::journal::Journal;
-use super::releases::{Contents, StoreCommand, StoreEvent};
-use super::report::Condition;
+use super::releases::{ManifestContents, StoreCommand, StoreEvent};
+use super::report::ServiceCondition;
 use super::service::ServiceEvent;
 use super::{Agent, Input, Output};
-use crate::fleet::command::Command;
-use crate::fleet::group::Standing;
-use crate::fleet::permit::PermitPhase;
-use crate::fleet::tests::test_signer;
+use crate::cluster::command::ClusterCommand;
+use crate::cluster::group::MemberState;
+use crate::cluster::permit::PermitPhase;
+use crate::cluster::tests::test_signer;
 use crate::slot::Slot;
 use baton_base::id::{GroupName, Incarnation, MeshId, PermitId, ReleaseId, RolloutId, Sequence};
 use baton_base::machine::Machine;
@@ -49,15 +49,15 @@ fn agent() -> Agent {
 
 fn desired(groups: &[GroupName]) -> Input {
     let assignment = Assignment {
-        standing: Standing::Counted,
+        member_state: MemberState::Counted,
         installable: None,
-        wanted: None,
+        catch_up_release: None,
         last_rollout: None,
         min_healthy: Duration::ZERO,
         attempt: None,
         held: None,
         watched: false,
-        is_behind: false,
+        has_external_balancer: false,
         may_be_down: false,
         is_retry: false,
         has_hooks: false,
@@ -71,15 +71,15 @@ fn desired(groups: &[GroupName]) -> Input {
         access: Default::default(),
         side_by_side: None,
         moving_slots: [false; 2],
-        loses_second: false,
-        leaves: false,
+        loses_second_port: false,
+        leaves_group: false,
         running: None,
         standby: None,
         assets_of: None,
         upcoming: None,
-        goes_back: false,
+        is_rollback: false,
         shares_failures: false,
-        is_last: false,
+        is_last_server: false,
         visit: Default::default(),
         site: None,
     };
@@ -116,26 +116,26 @@ fn upgrade() -> SignedHeader {
 
 fn receive(agent: &mut Agent, events: impl IntoIterator<Item = ServiceEvent>) {
     events.into_iter().for_each(|event| {
-        agent.handle(Instant::ZERO, Input::Service(Slot::First.of(&web()), event))
+        agent.handle(Instant::ZERO, Input::Service(Slot::First.with_name(&web()), event))
     });
 }
 
-fn condition(agent: &Agent) -> Option<Condition> {
+fn condition(agent: &Agent) -> Option<ServiceCondition> {
     agent.report(Instant::ZERO).services.get(&web()).map(|it| it.condition.clone())
 }
 
 /// A restarted daemon probes its services at once, before the leader has sent it the log.
 #[test]
-fn all_that_was_seen_of_a_service_before_the_log_names_it_counts() {
+fn service_events_before_the_assignment_are_kept() {
     let mut agent = agent();
     let found = ServiceEvent::Found { running: Some(RUNNING) };
     receive(&mut agent, [found, ServiceEvent::Probed(Ok(()))]);
     agent.handle(Instant::ZERO, desired(&[web()]));
-    assert_eq!(condition(&agent), Some(Condition::Available));
+    assert_eq!(condition(&agent), Some(ServiceCondition::Available));
 }
 
 #[test]
-fn what_runs_is_known_still_when_a_node_comes_back_into_a_group() {
+fn process_state_survives_leaving_and_rejoining_a_group() {
     let mut agent = agent();
     agent.handle(Instant::ZERO, desired(&[web()]));
     receive(&mut agent, [ServiceEvent::Found { running: Some(RUNNING) }]);
@@ -143,22 +143,25 @@ fn what_runs_is_known_still_when_a_node_comes_back_into_a_group() {
     assert_eq!(condition(&agent), None);
     receive(&mut agent, [ServiceEvent::Probed(Ok(()))]);
     agent.handle(Instant::ZERO, desired(&[web()]));
-    assert_eq!(condition(&agent), Some(Condition::Available));
+    assert_eq!(condition(&agent), Some(ServiceCondition::Available));
 }
 
 #[test]
 fn a_new_member_is_starting_until_its_first_probe_ends_or_its_deadline_passes() {
     let mut agent = agent();
     let Input::DesiredState(mut state) = desired(&[web()]) else { panic!("no state") };
-    state.assignments.values_mut().for_each(|assignment| assignment.standing = Standing::New);
+    state
+        .assignments
+        .values_mut()
+        .for_each(|assignment| assignment.member_state = MemberState::New);
     agent.handle(Instant::ZERO, Input::DesiredState(state));
     receive(
         &mut agent,
         [ServiceEvent::Found { running: None }, ServiceEvent::Started { release: RUNNING }],
     );
-    assert_eq!(condition(&agent), Some(Condition::moving("starting", 0)));
+    assert_eq!(condition(&agent), Some(ServiceCondition::moving("starting", 0)));
     let late = agent.report(Instant::ZERO.after(Duration::from_secs(3600)));
-    assert_eq!(late.services[&web()].condition, Condition::Unseen);
+    assert_eq!(late.services[&web()].condition, ServiceCondition::Unseen);
 }
 
 /// Returns the desired state of a holder whose permit is in `phase`.
@@ -172,18 +175,18 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         failed: false,
         may_start: true,
         restart: false,
-        goes_back: false,
+        is_rollback: false,
         prepares: false,
     };
     let assignment = Assignment {
-        standing: Standing::Counted,
+        member_state: MemberState::Counted,
         installable: None,
-        wanted: None,
+        catch_up_release: None,
         last_rollout: None,
         min_healthy: Duration::from_secs(1),
         attempt: None,
         watched: false,
-        is_behind: false,
+        has_external_balancer: false,
         may_be_down: false,
         is_retry: false,
         has_hooks: false,
@@ -198,15 +201,15 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
         held: Some(held),
         side_by_side: None,
         moving_slots: [false; 2],
-        loses_second: false,
-        leaves: false,
+        loses_second_port: false,
+        leaves_group: false,
         running: None,
         standby: None,
         assets_of: None,
         upcoming: None,
-        goes_back: false,
+        is_rollback: false,
         shares_failures: false,
-        is_last: false,
+        is_last_server: false,
         visit: Default::default(),
         site: None,
     };
@@ -219,7 +222,7 @@ fn held(release: ReleaseId, phase: PermitPhase) -> Input {
 }
 
 /// Confirms every write, and returns the last proposed command.
-fn settle(agent: &mut Agent, now: Instant) -> Option<Command> {
+fn settle(agent: &mut Agent, now: Instant) -> Option<ClusterCommand> {
     let mut proposed = None;
     while let Some(output) = agent.poll_output() {
         match output {
@@ -235,16 +238,16 @@ fn settle(agent: &mut Agent, now: Instant) -> Option<Command> {
 }
 
 #[test]
-fn a_server_that_waits_for_its_turn_checks_and_copies_the_release_and_goes_on_serving() {
+fn waiting_server_checks_and_copies_the_release_while_it_serves() {
     let (mut agent, header) = (agent(), upgrade());
     let (release, now) = (header.id(), Instant::ZERO);
-    let contents = Contents { chunks: [].into(), service: None };
+    let contents = ManifestContents { chunks: [].into(), service: None };
     agent.handle(
         now,
         Input::Store(StoreEvent::Present { header: header.clone(), contents, origin: false }),
     );
     let Input::DesiredState(mut state) = desired(&[web()]) else { panic!("no state") };
-    state.wanted.insert(release, header);
+    state.required.insert(release, header);
     agent.handle(now, Input::DesiredState(state.clone()));
     receive(
         &mut agent,
@@ -254,30 +257,34 @@ fn a_server_that_waits_for_its_turn_checks_and_copies_the_release_and_goes_on_se
     let mut take = |input| {
         agent.handle(now, input);
         let outputs = std::iter::from_fn(|| agent.poll_output());
-        Vec::from_iter(outputs.filter(|it| matches!(it, Output::Store(_) | Output::Service(..))))
+        Vec::from_iter(
+            outputs.filter(|output| matches!(output, Output::Store(_) | Output::Service(..))),
+        )
     };
     state.assignments.values_mut().for_each(|it| it.upcoming = Some(release));
-    let check = StoreCommand::Check { release, scope: super::releases::CheckScope::Doubtful };
+    let check = StoreCommand::Check { release, scope: super::releases::CheckScope::Unverified };
     assert_eq!(take(Input::DesiredState(state.clone())), [Output::Store(check)]);
     let copy = Output::Service(
-        Slot::First.of(&web()),
+        Slot::First.with_name(&web()),
         super::controller::ServiceAction::CopyAhead { release },
     );
     assert_eq!(take(Input::Store(StoreEvent::Checked { release, damage: None })), [copy]);
     assert_eq!(take(Input::DesiredState(state)), []);
-    assert_eq!(condition(&agent), Some(Condition::Available));
+    assert_eq!(condition(&agent), Some(ServiceCondition::Available));
 }
 
 /// The leader grants the next permit as soon as the log has closed this one, without another report.
 #[test]
-fn a_holder_says_that_it_serves_with_its_proof_and_not_after_it() {
+fn holder_reports_available_together_with_its_proof() {
     let (mut agent, header) = (agent(), upgrade());
     let (release, now) = (header.id(), Instant::ZERO);
-    let contents = Contents { chunks: [].into(), service: None };
+    let contents = ManifestContents { chunks: [].into(), service: None };
     agent.handle(now, Input::Store(StoreEvent::Present { header, contents, origin: false }));
     agent.handle(now, held(release, PermitPhase::Granted));
     receive(&mut agent, [ServiceEvent::Found { running: Some(RUNNING) }]);
-    let Some(Command::Begin { nonce, .. }) = settle(&mut agent, now) else { panic!("no request") };
+    let Some(ClusterCommand::Begin { nonce, .. }) = settle(&mut agent, now) else {
+        panic!("no request")
+    };
     agent.handle(now, held(release, PermitPhase::Begun { incarnation: Incarnation(1), nonce }));
     settle(&mut agent, now);
     receive(&mut agent, [ServiceEvent::Exited { reason: "stopped".to_owned() }]);
@@ -287,6 +294,6 @@ fn a_holder_says_that_it_serves_with_its_proof_and_not_after_it() {
     assert!(!condition(&agent).is_some_and(|it| it.is_available()), "ready, and not long enough");
     let proven = now.after(Duration::from_secs(1));
     agent.handle(proven, Input::Timeout);
-    assert!(matches!(settle(&mut agent, proven), Some(Command::Close { .. })));
-    assert_eq!(condition(&agent), Some(Condition::Available));
+    assert!(matches!(settle(&mut agent, proven), Some(ClusterCommand::Close { .. })));
+    assert_eq!(condition(&agent), Some(ServiceCondition::Available));
 }

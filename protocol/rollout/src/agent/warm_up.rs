@@ -57,7 +57,7 @@ impl WarmUp {
     }
 
     /// Returns whether the answer to a probe, good or bad, says something about this instance.
-    pub fn believes_probe(&self, now: Instant) -> bool {
+    pub fn trusts_probe(&self, now: Instant) -> bool {
         let is_early = matches!(self.0, State::Until(until) if now < until);
         !is_early || mutant::active(Mutant::WarmUpIgnored)
     }
@@ -75,7 +75,7 @@ mod tests {
     fn measured() -> WarmUp {
         let mut warm_up = WarmUp::default();
         warm_up.started_trial(at(1));
-        assert!(warm_up.is_trial() && warm_up.believes_probe(at(1)));
+        assert!(warm_up.is_trial() && warm_up.trusts_probe(at(1)));
         warm_up.passed_probe(at(5));
         warm_up
     }
@@ -87,8 +87,8 @@ mod tests {
         assert!(warm_up.is_trial());
         warm_up.started_for_users(at(20));
         assert!(!warm_up.is_trial());
-        assert!(!warm_up.believes_probe(at(23)));
-        assert!(warm_up.believes_probe(at(24)));
+        assert!(!warm_up.trusts_probe(at(23)));
+        assert!(warm_up.trusts_probe(at(24)));
     }
 
     #[test]
@@ -97,16 +97,16 @@ mod tests {
         unfinished.started_trial(at(1));
         for mut warm_up in [WarmUp::default(), unfinished] {
             warm_up.started_for_users(at(20));
-            assert!(warm_up.believes_probe(at(20)) && !warm_up.is_trial());
+            assert!(warm_up.trusts_probe(at(20)) && !warm_up.is_trial());
         }
     }
 
     #[test]
-    fn a_measurement_serves_one_start() {
+    fn measurement_applies_to_one_start_only() {
         let mut warm_up = measured();
         warm_up.started_for_users(at(20));
         warm_up.started_for_users(at(21));
-        assert!(warm_up.believes_probe(at(21)));
+        assert!(warm_up.trusts_probe(at(21)));
     }
 
     #[test]
@@ -115,7 +115,7 @@ mod tests {
         warm_up.started_trial(at(10));
         warm_up.passed_probe(at(11));
         warm_up.started_for_users(at(20));
-        assert!(!warm_up.believes_probe(at(20)) && warm_up.believes_probe(at(21)));
+        assert!(!warm_up.trusts_probe(at(20)) && warm_up.trusts_probe(at(21)));
     }
 
     #[test]
@@ -124,6 +124,6 @@ mod tests {
         warm_up.retired();
         assert!(!warm_up.is_trial());
         warm_up.started_for_users(at(20));
-        assert!(warm_up.believes_probe(at(20)));
+        assert!(warm_up.trusts_probe(at(20)));
     }
 }

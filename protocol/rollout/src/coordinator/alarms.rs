@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::errors::comparison::periods_of;
-use super::errors::history::{REPLACED_SETTINGS, RequestHistory, second};
-use super::errors::statistics::{Assessment, Certainty, Measure, assess};
-use super::errors::symptom::Symptom;
-use super::evidence::Evidence;
+use super::health_reports::HealthReports;
+use super::request_errors::comparison::to_periods;
+use super::request_errors::history::{REPLACED_SETTINGS, RequestHistory, second};
+use super::request_errors::statistics::{Assessment, Certainty, ComparisonBaseline, assess};
+use super::request_errors::symptom::Symptom;
 use super::routes::judgment::{BrokenRoute, RouteComparison};
-use crate::agent::requests::RequestCount;
-use crate::fleet::Fleet;
-use crate::fleet::group::Group;
-use crate::fleet::health::{AlarmKind, BLAMED_FOR, CRASH_COUNTS_FOR, CRASHES_MAX, HealthRecord};
-use crate::fleet::rollout::Rollout;
+use crate::agent::request_counts::RequestCount;
+use crate::cluster::ClusterState;
+use crate::cluster::group::Group;
+use crate::cluster::health::{
+    AlarmKind, BLAME_WINDOW_SECS, CRASH_LOOP_WINDOW_SECS, CRASHES_MAX, HealthRecord,
+};
+use crate::cluster::rollout::Rollout;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
@@ -22,30 +24,30 @@ use baton_base::time::{Instant, UnixTime};
 /// Share of the requests that must hang for an alarm, whatever it was before. Clients give many up on a service with long polling.
 const HANGING_SHARE: f64 = 0.75;
 /// Measure of a service that is well whatever it was before. Twice this share is many errors: 20 %.
-const TOLERABLE: RequestCount = RequestCount::new(900_000, 100_000);
+const TOLERABLE_BASELINE: RequestCount = RequestCount::new(900_000, 100_000);
 /// Number of the latest seconds with requests that are judged. An alarm ends that long after its cause at most.
-const PERIODS: usize = 60;
+const JUDGED_PERIODS: usize = 60;
 /// Maximum bytes of a service's own words in a finding.
 const QUOTE_BYTES_MAX: usize = 200;
 
 /// Inputs of one look at a group's service.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Checkup<'a> {
+pub(super) struct AlarmCheck<'a> {
     pub(super) now: Instant,
     pub(super) wall: UnixTime,
-    pub(super) fleet: &'a Fleet,
-    pub(super) evidence: &'a Evidence,
+    pub(super) cluster: &'a ClusterState,
+    pub(super) reports: &'a HealthReports,
     pub(super) name: &'a GroupName,
     pub(super) group: &'a Group,
 }
 
-impl Checkup<'_> {
+impl AlarmCheck<'_> {
     /// Returns the health of the service, if the log has another.
-    pub(super) fn news(self) -> Option<HealthRecord> {
+    pub(super) fn health_update(self) -> Option<HealthRecord> {
         let (health, mut crashes, mut running) =
             (&self.group.health, BTreeMap::new(), BTreeMap::new());
         for (node, report) in
-            self.evidence.fresh_of(self.now, self.fleet, self.group.members.keys().copied())
+            self.reports.fresh_reports(self.now, self.cluster, self.group.members.keys().copied())
         {
             let Some((report, service)) =
                 report.and_then(|it| Some((it, it.services.get(self.name)?)))
@@ -56,32 +58,32 @@ impl Checkup<'_> {
             let new = service
                 .crashes
                 .as_ref()
-                .filter(|it| health.unrecorded(node, report.incarnation, it) > 0);
+                .filter(|reported| health.unrecorded(node, report.incarnation, reported) > 0);
             if let Some(new) = new.filter(|_| crashes.len() < CRASHES_MAX) {
                 crashes.insert(node, (report.incarnation, new.clone()));
             }
         }
         // In a shared failure, the errors are no news.
-        let users = self.shared_failure().or_else(|| {
-            let (kind, finding) = self.errors(&running).or_else(|| self.symptoms())?;
-            let routes = &self.evidence.requests(self.name)?.routes;
-            Some((kind, finding + &routes.most_failing(second(self.now), None)))
+        let request_alarm = self.shared_failure().or_else(|| {
+            let (kind, message) = self.error_alarm(&running).or_else(|| self.symptom_alarm())?;
+            let routes = &self.reports.requests(self.name)?.routes;
+            Some((kind, message + &routes.describe_most_failing(second(self.now), None)))
         });
-        let users = users.or_else(|| self.broken_route());
-        let alarms = users.into_iter().chain(self.crash_loop(&running)).collect_map();
-        let is_news = !crashes.is_empty() || !alarms.keys().eq(health.alarms.keys());
-        is_news.then(|| HealthRecord { group: self.name.clone(), alarms, crashes })
+        let request_alarm = request_alarm.or_else(|| self.broken_route());
+        let alarms = request_alarm.into_iter().chain(self.crash_loop(&running)).collect_map();
+        let has_changed = !crashes.is_empty() || !alarms.keys().eq(health.alarms.keys());
+        has_changed.then(|| HealthRecord { group: self.name.clone(), alarms, crashes })
     }
 
     fn shared_failure(self) -> Option<(AlarmKind, String)> {
-        let outage = self.evidence.outage(self.name).filter(|it| it.is_shared)?;
+        let outage = self.reports.outage(self.name).filter(|it| it.is_shared)?;
         let node = *outage.running.first()?;
-        let why = quote(&self.evidence.service_complaint(self.now, self.fleet, self.name, node));
-        let finding = format!(
-            "most servers fail their probe, so baton keeps them in the balancer ({} is {why})",
-            self.fleet.called(node)
+        let reason = quote(&self.reports.describe_service(self.now, self.cluster, self.name, node));
+        let message = format!(
+            "most servers fail their probe, so baton keeps them in the balancer ({} is {reason})",
+            self.cluster.node_name(node)
         );
-        Some((AlarmKind::SharedFailure, finding))
+        Some((AlarmKind::SharedFailure, message))
     }
 
     fn crash_loop(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<(AlarmKind, String)> {
@@ -95,22 +97,22 @@ impl Checkup<'_> {
                 self.wall,
             )
         })?;
-        let finding = format!(
+        let message = format!(
             "{} has crashed {} times within {} minutes, last on {} ({})",
-            self.fleet.version_of(found.last.report.release),
+            self.cluster.version_of(found.last.report.release),
             found.count,
-            CRASH_COUNTS_FOR / 60,
-            self.fleet.called(found.last.node),
+            CRASH_LOOP_WINDOW_SECS / 60,
+            self.cluster.node_name(found.last.node),
             quote(&found.last.report.reason)
         );
-        Some((AlarmKind::CrashLoop, finding))
+        Some((AlarmKind::CrashLoop, message))
     }
 
-    fn errors(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<(AlarmKind, String)> {
+    fn error_alarm(self, running: &BTreeMap<NodeId, ReleaseId>) -> Option<(AlarmKind, String)> {
         let is_on = !self.group.policy.error_guard_off && !mutant::active(Mutant::AlarmLeftOut);
-        let history = self.evidence.requests(self.name).filter(|_| is_on)?;
+        let history = self.reports.requests(self.name).filter(|_| is_on)?;
         let from = self
-            .evidence
+            .reports
             .outage(self.name)
             .and_then(|it| it.shared_at)
             .map_or(0, |at| second(at) + 2);
@@ -123,32 +125,38 @@ impl Checkup<'_> {
         let all = history.series(from, runs);
         if let Some((rollout, before)) = self.suspect_rollout()
             && let Some(found) = self.judge(AlarmKind::ErrorRise, all.values().copied(), before)
-            && !is_one_server(history, from, count, running.len())
+            && !is_caused_by_one_server(history, from, count, running.len())
         {
-            let change = self.change(rollout);
-            let finding =
+            let change = self.describe_change(rollout);
+            let message =
                 format!("{} requests have failed with {change}, and {before} before", found.tried);
-            return Some((AlarmKind::ErrorRise, finding));
+            return Some((AlarmKind::ErrorRise, message));
         }
         let kind = AlarmKind::ManyErrors;
-        if let Some(found) = self.judge(kind, all.into_values(), TOLERABLE) {
+        if let Some(found) = self.judge(kind, all.into_values(), TOLERABLE_BASELINE) {
             return Some((kind, format!("{} requests have failed", found.tried)));
         }
-        let found = self.judge(kind, history.seconds(worst, from).map(|(_, it)| it), TOLERABLE)?;
+        let found =
+            self.judge(kind, history.seconds(worst, from).map(|(_, it)| it), TOLERABLE_BASELINE)?;
         Some((
             kind,
-            format!("{} requests have failed on {}", found.tried, self.fleet.called(worst.0)),
+            format!("{} requests have failed on {}", found.tried, self.cluster.node_name(worst.0)),
         ))
     }
 
     /// Finds that most requests go wrong in a way that they did not before the last change, or that most hang.
-    fn symptoms(self) -> Option<(AlarmKind, String)> {
+    fn symptom_alarm(self) -> Option<(AlarmKind, String)> {
         let history =
-            self.evidence.requests(self.name).filter(|_| !self.group.policy.error_guard_off)?;
-        let (release, from) = (self.group.stable?, second(self.now).saturating_sub(PERIODS as u64));
-        let recent = |symptom: Symptom| history.warm((release, 0), symptom.excused_for(), from);
+            self.reports.requests(self.name).filter(|_| !self.group.policy.error_guard_off)?;
+        let (release, from) =
+            (self.group.stable?, second(self.now).saturating_sub(JUDGED_PERIODS as u64));
+        let recent = |symptom: Symptom| {
+            history.total_after_warmup((release, 0), symptom.warmup_seconds(), from)
+        };
         let judge = |kind, symptom: Symptom, usual| {
-            let series = history.by(symptom, (release, 0)).series(from, |_, it| it == release);
+            let series = history
+                .with_symptom_as_failure(symptom, (release, 0))
+                .series(from, |_, it| it == release);
             self.judge(kind, series.into_values(), usual)
         };
         let rise = |symptom: Symptom| {
@@ -157,50 +165,51 @@ impl Checkup<'_> {
                 // The history forgets the previous release, and the alarm must outlast that.
                 Symptom::Refused => {
                     history.has_lost_users((release, from), rollout.previous?)
-                        || self.is_on(AlarmKind::ErrorRise)
+                        || self.is_raised(AlarmKind::ErrorRise)
                 }
                 Symptom::Redirected => !rollout.findings.redirects_are_meant,
                 Symptom::Unanswered | Symptom::Slow => true,
             };
-            (counts && symptom.prevails(recent(symptom), before)).then_some(())?;
+            (counts && symptom.dominates(recent(symptom), before)).then_some(())?;
             let before = symptom.as_failures(before);
             let found = judge(AlarmKind::ErrorRise, symptom, before)?;
-            let (change, words) = (self.change(rollout), symptom.in_words());
-            let finding = format!(
-                "{} requests have failed with {change}, and {before} before, counting {words}",
+            let (change, description) = (self.describe_change(rollout), symptom.description());
+            let message = format!(
+                "{} requests have failed with {change}, and {before} before, counting {description}",
                 found.tried
             );
-            Some((AlarmKind::ErrorRise, finding))
+            Some((AlarmKind::ErrorRise, message))
         };
         Symptom::ALL.into_iter().find_map(rise).or_else(|| {
             let (kind, hang) = (AlarmKind::ManyErrors, Symptom::Unanswered);
             let found = (hang.share(recent(hang)) > HANGING_SHARE)
-                .then(|| judge(kind, hang, TOLERABLE))??;
+                .then(|| judge(kind, hang, TOLERABLE_BASELINE))??;
             Some((
                 kind,
-                format!("{} requests have failed, counting {}", found.tried, hang.in_words()),
+                format!("{} requests have failed, counting {}", found.tried, hang.description()),
             ))
         })
     }
 
     /// Finds a route that has worked, and now only fails. That is a rise if it has begun with the last change, or soon after it.
     fn broken_route(self) -> Option<(AlarmKind, String)> {
-        let history = self.evidence.requests(self.name).filter(|_| {
+        let history = self.reports.requests(self.name).filter(|_| {
             !self.group.policy.error_guard_off && !mutant::active(Mutant::AlarmLeftOut)
         })?;
         let from = self
-            .evidence
+            .reports
             .outage(self.name)
             .and_then(|outage| outage.shared_at)
             .map_or(0, |at| second(at) + 2);
         let comparison =
             RouteComparison { history, release: self.group.stable?, previous: None, from };
         let lasts = |broken: &BrokenRoute, least| {
-            broken.case.certainty >= least && second(self.now) < broken.last.0 + BLAMED_FOR
+            broken.assessment.certainty >= least
+                && second(self.now) < broken.last_failure.0 + BLAME_WINDOW_SECS
         };
         let rise = self.group.last_change().and_then(|rollout| {
             let previous =
-                if rollout.is_of_settings() { Some(REPLACED_SETTINGS) } else { rollout.previous };
+                if rollout.is_settings_only() { Some(REPLACED_SETTINGS) } else { rollout.previous };
             let is_recent = self.suspect_rollout().is_some();
             RouteComparison { previous, ..comparison }.worst(|broken| {
                 broken.has_never_worked() || (is_recent && lasts(broken, Certainty::Suspect))
@@ -210,12 +219,12 @@ impl Checkup<'_> {
         let broken = rise.or_else(|| {
             comparison.worst(|broken| broken.has_never_worked() || lasts(broken, Certainty::Worse))
         })?;
-        Some((kind, broken.in_words(&self.fleet.version_of(comparison.release), None)))
+        Some((kind, broken.describe(&self.cluster.version_of(comparison.release), None)))
     }
 
     /// Returns words for what a rollout has brought.
-    fn change(self, rollout: &Rollout) -> String {
-        let version = self.fleet.version_of(rollout.release);
+    fn describe_change(self, rollout: &Rollout) -> String {
+        let version = self.cluster.version_of(rollout.release);
         match &rollout.settings {
             Some(step) if rollout.restart => format!("the new {}", step.names),
             Some(step) => format!("{version} and the new {}", step.names),
@@ -226,10 +235,12 @@ impl Checkup<'_> {
     /// Returns the last change of the release or the settings, and the requests before it, if a rise would be put down to it.
     fn suspect_rollout(&self) -> Option<(&Rollout, RequestCount)> {
         let rollout = self.group.last_change()?;
-        let is_recent =
-            self.wall.0.abs_diff(rollout.ended_at?.0) < BLAMED_FOR && self.group.active().is_none();
-        let errors =
-            rollout.findings.errors.filter(|_| is_recent || self.is_on(AlarmKind::ErrorRise))?;
+        let is_recent = self.wall.0.abs_diff(rollout.ended_at?.0) < BLAME_WINDOW_SECS
+            && self.group.active().is_none();
+        let errors = rollout
+            .findings
+            .errors
+            .filter(|_| is_recent || self.is_raised(AlarmKind::ErrorRise))?;
         Some((rollout, errors.before + errors.previous))
     }
 
@@ -240,23 +251,30 @@ impl Checkup<'_> {
         seconds: impl Iterator<Item = RequestCount>,
         usual: RequestCount,
     ) -> Option<Assessment> {
-        let periods = periods_of(seconds);
-        let found = assess(periods.rchunks(PERIODS).next()?, Measure::Earlier(usual));
-        (found.certainty >= if self.is_on(kind) { Certainty::Suspect } else { Certainty::Worse })
-            .then_some(found)
+        let periods = to_periods(seconds);
+        let found =
+            assess(periods.rchunks(JUDGED_PERIODS).next()?, ComparisonBaseline::Earlier(usual));
+        (found.certainty
+            >= if self.is_raised(kind) { Certainty::Suspect } else { Certainty::Worse })
+        .then_some(found)
     }
 
-    fn is_on(self, kind: AlarmKind) -> bool {
+    fn is_raised(self, kind: AlarmKind) -> bool {
         self.group.health.alarms.contains_key(&kind)
     }
 }
 
 /// Returns whether the `worst` of several servers has nine in ten of the failures, so that the release is not their cause.
-fn is_one_server(history: &RequestHistory, from: u64, worst: RequestCount, servers: usize) -> bool {
+fn is_caused_by_one_server(
+    history: &RequestHistory,
+    from: u64,
+    worst: RequestCount,
+    servers: usize,
+) -> bool {
     let all: RequestCount = history.totals(from).map(|(_, count)| count).sum();
     servers > 1 && worst.failed >= all.failed - all.failed / 10
 }
 
-fn quote(words: &str) -> String {
-    text::shorten(words.lines().next().unwrap_or_default(), QUOTE_BYTES_MAX)
+fn quote(description: &str) -> String {
+    text::shorten(description.lines().next().unwrap_or_default(), QUOTE_BYTES_MAX)
 }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::evidence::Evidence;
+use super::health_reports::HealthReports;
 use crate::agent::gates::GateReading;
-use crate::fleet::Fleet;
-use crate::fleet::roster::Member;
+use crate::cluster::ClusterState;
+use crate::cluster::roster::Member;
 use baton_base::id::{GateName, GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
 
-impl Evidence {
+impl HealthReports {
     /// Returns the latest readings of a gate for a group, each with the name of the server that measures it.
     ///
     /// Only servers that may read the balancers of the group are believed: whoever can say that a server is in service can
@@ -17,29 +17,29 @@ impl Evidence {
     pub fn gate_readings<'a>(
         &'a self,
         now: Instant,
-        fleet: &'a Fleet,
+        cluster: &'a ClusterState,
         group: &'a GroupName,
         gate: &'a GateName,
     ) -> impl Iterator<Item = (&'a NodeName, &'a GateReading)> {
-        let offers = self.gate_offers(now, fleet, group, gate);
-        offers.filter_map(|(name, readings)| Some((name, readings.get(group)?)))
+        let sources = self.gate_sources(now, cluster, group, gate);
+        sources.filter_map(|(name, readings)| Some((name, readings.get(group)?)))
     }
 
     /// Returns why no server measures a gate for a group now; `None` if one does.
-    pub fn unmeasurable(
+    pub fn unmeasurable_reason(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         group: &GroupName,
         gate: &GateName,
     ) -> Option<String> {
-        if self.gate_offers(now, fleet, group, gate).next().is_some() {
+        if self.gate_sources(now, cluster, group, gate).next().is_some() {
             return None;
         }
         let knows = |(node, _): &(&NodeId, &Member)| {
             self.last_report(**node).is_some_and(|report| report.gates.contains_key(gate))
         };
-        let (allowed, others): (Vec<_>, Vec<_>) = fleet
+        let (allowed, others): (Vec<_>, Vec<_>) = cluster
             .members()
             .iter()
             .filter(knows)
@@ -61,17 +61,17 @@ impl Evidence {
     }
 
     /// Returns the servers that can measure a gate for a group, with their readings.
-    fn gate_offers<'a>(
+    fn gate_sources<'a>(
         &'a self,
         now: Instant,
-        fleet: &'a Fleet,
+        cluster: &'a ClusterState,
         group: &'a GroupName,
         gate: &'a GateName,
     ) -> impl Iterator<Item = (&'a NodeName, &'a BTreeMap<GroupName, GateReading>)> {
-        let reports = self.fresh_of(now, fleet, fleet.members().keys().copied());
+        let reports = self.fresh_reports(now, cluster, cluster.members().keys().copied());
         reports.filter_map(move |(node, report)| {
             let readings = report?.gates.get(gate)?;
-            let member = fleet.members().get(&node)?;
+            let member = cluster.members().get(&node)?;
             member.rights.balancers.contains(group).then_some((&member.name, readings))
         })
     }

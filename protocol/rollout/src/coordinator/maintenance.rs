@@ -4,16 +4,16 @@
 
 use std::collections::BTreeSet;
 
+use crate::cluster::ClusterState;
+use crate::cluster::cap::has_room;
+use crate::cluster::command::{ClusterCommand, MaintenanceGrant};
+use crate::cluster::group::Group;
+use crate::cluster::maintenance::Maintenance;
+use crate::cluster::maintenance::WorkState;
+use crate::cluster::permit::Permit;
 use crate::coordinator::Coordinator;
-use crate::coordinator::evidence::Evidence;
-use crate::coordinator::once::Seating;
-use crate::fleet::Fleet;
-use crate::fleet::cap::has_room;
-use crate::fleet::command::{Command, MaintenanceGrant};
-use crate::fleet::group::Group;
-use crate::fleet::maintenance::Maintenance;
-use crate::fleet::maintenance::WorkState;
-use crate::fleet::permit::Permit;
+use crate::coordinator::health_reports::HealthReports;
+use crate::coordinator::singleton::SingletonPlanner;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::time::Instant;
@@ -23,18 +23,18 @@ use super::Output;
 impl Coordinator {
     /// Proposes a permit for the oldest request that fits the caps, and returns whether there is one. The next request
     /// is judged when this permit is in the log.
-    pub(super) fn grant_maintenance(&mut self, now: Instant, fleet: &Fleet) -> bool {
-        if self.granting.is_some() {
+    pub(super) fn grant_maintenance(&mut self, now: Instant, cluster: &ClusterState) -> bool {
+        if self.maintenance_proposed_at.is_some() {
             return false;
         }
-        let mut requests: Vec<_> = fleet.waiting().iter().collect();
+        let mut requests: Vec<_> = cluster.waiting_maintenance().iter().collect();
         requests.sort_by_key(|(_, request)| request.id);
         let judge = |(node, request): (&NodeId, &Maintenance)| {
-            judge(now, fleet, &self.evidence, *node, request).ok()
+            judge(now, cluster, &self.reports, *node, request).ok()
         };
         let Some(grant) = requests.into_iter().find_map(judge) else { return false };
-        self.granting = Some(now);
-        self.outputs.push_back(Output::Propose(Command::GrantMaintenance(grant)));
+        self.maintenance_proposed_at = Some(now);
+        self.outputs.push_back(Output::Propose(ClusterCommand::GrantMaintenance(grant)));
         true
     }
 }
@@ -45,125 +45,140 @@ impl Coordinator {
 /// The server may not go now. The text says why.
 pub fn judge(
     now: Instant,
-    fleet: &Fleet,
-    evidence: &Evidence,
+    cluster: &ClusterState,
+    reports: &HealthReports,
     node: NodeId,
     request: &Maintenance,
 ) -> Result<MaintenanceGrant, String> {
     // The API also calls this for a holder that waits to begin, so its own permit is no obstacle.
-    if let Some(permit) = fleet.permit_of(node).filter(|permit| permit.maintenance().is_none()) {
-        return Err(format!("{} holds permit {} for a rollout", fleet.called(node), permit.id));
+    if let Some(permit) = cluster.permit_of(node).filter(|permit| permit.maintenance().is_none()) {
+        return Err(format!(
+            "{} holds permit {} for a rollout",
+            cluster.node_name(node),
+            permit.id
+        ));
     }
-    if let Some(rollout) = fleet.groups().values().find_map(Group::active)
+    if let Some(rollout) = cluster.groups().values().find_map(Group::active)
         && request.is_upgrade()
     {
         return Err(rollout.conflict().to_string());
     }
-    if evidence.is_double(now, node) {
-        return Err(format!("{} is there twice, from a cloned disk", fleet.called(node)));
+    if reports.is_duplicated(now, node) {
+        return Err(format!("{} is there twice, from a cloned disk", cluster.node_name(node)));
     }
-    if evidence.fresh(now, fleet, node).is_none() || fleet.is_absent(node) {
-        return Err(format!("{} is silent", fleet.called(node)));
+    if reports.fresh_report(now, cluster, node).is_none() || cluster.is_absent(node) {
+        return Err(format!("{} is silent", cluster.node_name(node)));
     }
     let mut grant = MaintenanceGrant {
         node,
         maintenance: request.id,
-        judged_at: fleet.applied(),
+        judged_at: cluster.applied(),
         unavailable: std::collections::BTreeMap::new(),
-        silent_voters: silent_voters(now, fleet, evidence),
+        silent_voters: unreachable_voters(now, cluster, reports),
     };
-    for (name, group) in fleet.groups().iter().filter(|(_, group)| group.counts(node)) {
+    for (name, group) in cluster.groups().iter().filter(|(_, group)| group.counts(node)) {
         let limit = group.maintenance_limit().map_err(|error| format!("{name}: {error}"))?;
-        if !evidence.passed_over(now, fleet, name).is_empty() {
+        if !reports.ignored_watchers(now, cluster, name).is_empty() {
             return Err(format!("{name} goes back, and one of its balancers cannot be read"));
         }
-        let unavailable = evidence.unavailable(now, fleet, name, group);
-        let mut out = fleet.disrupted(name, group);
+        let unavailable = reports.unavailable(now, cluster, name, group);
+        let mut out = cluster.disrupted(name, group);
         out.extend(&unavailable);
         if !has_room(limit, &out, node) {
             let out = out.into_iter().filter(|it| *it != node);
-            let out = absences(now, fleet, evidence, name, out);
+            let out = describe_absences(now, cluster, reports, name, out);
             return Err(format!("{limit} of {name} may be out of service at once, and {out}"));
         }
-        if let Some(zone) =
-            fleet.emptied_zone((group, false), (&fleet.disrupted(name, group), &unavailable), node)
-        {
-            return Err(fleet.last_in_zone(node, name, zone));
+        if let Some(zone) = cluster.emptied_zone(
+            (group, false),
+            (&cluster.disrupted(name, group), &unavailable),
+            node,
+        ) {
+            return Err(cluster.last_in_zone_message(node, name, zone));
         }
         grant.unavailable.insert(name.clone(), unavailable);
     }
     let is_away = |node: &NodeId| {
-        fleet.is_in_maintenance(*node) || evidence.fresh(now, fleet, *node).is_none()
+        cluster.is_in_maintenance(*node) || reports.fresh_report(now, cluster, *node).is_none()
     };
-    if let Some(other) = fleet.other_watchers(node).into_iter().find(is_away) {
-        let (name, other) = (fleet.called(node), fleet.called(other));
+    if let Some(other) = cluster.other_watchers(node).into_iter().find(is_away) {
+        let (name, other) = (cluster.node_name(node), cluster.node_name(other));
         return Err(format!("{name} and {other} read the same balancers, and {other} is away"));
     }
-    let mut away = fleet.voters_in_maintenance();
+    let mut away = cluster.voters_in_maintenance();
     away.extend(&grant.silent_voters);
-    if !fleet.can_voters_spare(&away, node) {
+    if !cluster.can_voters_spare(&away, node) {
         let others = away.into_iter().filter(|it| *it != node);
-        let others: Vec<_> = others.map(|it| fleet.called(it)).collect();
-        let limit = fleet.voter_limit();
+        let others: Vec<_> = others.map(|it| cluster.node_name(it)).collect();
+        let limit = cluster.voter_limit();
         return Err(format!(
             "{limit} of the voters may be away at once, and these are: {}",
             others.join(", ")
         ));
     }
-    let hands_over = |group| Seating::of(now, fleet, evidence, group).is_handed_over_by(node);
-    if fleet.permit_of(node).is_none() && fleet.groups().iter().any(hands_over) {
-        return Err(format!("{} first hands over its workers with once", fleet.called(node)));
+    let hands_over =
+        |group| SingletonPlanner::new(now, cluster, reports, group).must_hand_over(node);
+    if cluster.permit_of(node).is_none() && cluster.groups().iter().any(hands_over) {
+        return Err(format!("{} first hands over its workers with once", cluster.node_name(node)));
     }
     Ok(grant)
 }
 
 /// Returns the voters that do not answer the leader.
-pub(super) fn silent_voters(now: Instant, fleet: &Fleet, evidence: &Evidence) -> BTreeSet<NodeId> {
-    let voters = fleet.voters().voters.values().copied();
-    voters.filter(|node| evidence.fresh(now, fleet, *node).is_none()).collect_set()
+pub(super) fn unreachable_voters(
+    now: Instant,
+    cluster: &ClusterState,
+    reports: &HealthReports,
+) -> BTreeSet<NodeId> {
+    let voters = cluster.voters().voters.values().copied();
+    voters.filter(|node| reports.fresh_report(now, cluster, *node).is_none()).collect_set()
 }
 
 /// Describes the servers that use up a cap. Of several whose maintenance goes well, only the number matters.
-fn absences(
+fn describe_absences(
     now: Instant,
-    fleet: &Fleet,
-    evidence: &Evidence,
+    cluster: &ClusterState,
+    reports: &HealthReports,
     group: &GroupName,
     out: impl Iterator<Item = NodeId>,
 ) -> String {
-    let goes_well = |node: &NodeId| {
-        let work = fleet.permit_of(*node).and_then(Permit::maintenance);
+    let is_in_normal_maintenance = |node: &NodeId| {
+        let work = cluster.permit_of(*node).and_then(Permit::maintenance);
         work.is_some_and(|work| !matches!(work.state, WorkState::Failed { .. }))
     };
-    let (mut counted, mut named): (Vec<_>, Vec<_>) = out.partition(goes_well);
+    let (mut counted, mut named): (Vec<_>, Vec<_>) = out.partition(is_in_normal_maintenance);
     if counted.len() == 1 {
         named.append(&mut counted);
     }
     let count = (!counted.is_empty())
         .then(|| format!("{} are in maintenance: baton status", counted.len()));
     Vec::from_iter(
-        named.into_iter().map(|node| absence(now, fleet, evidence, group, node)).chain(count),
+        named
+            .into_iter()
+            .map(|node| describe_absence(now, cluster, reports, group, node))
+            .chain(count),
     )
     .join("; ")
 }
 
 /// Describes why `node` is out of service in a group.
-fn absence(
+fn describe_absence(
     now: Instant,
-    fleet: &Fleet,
-    evidence: &Evidence,
+    cluster: &ClusterState,
+    reports: &HealthReports,
     group: &GroupName,
     node: NodeId,
 ) -> String {
-    let (name, complaint) = (fleet.called(node), evidence.complaint(now, fleet, group, node));
-    if let Some(task) = fleet.permit_in(group, node).and_then(Permit::task) {
+    let (name, state) =
+        (cluster.node_name(node), reports.describe_unavailability(now, cluster, group, node));
+    if let Some(task) = cluster.permit_in(group, node).and_then(Permit::task) {
         return format!("{name} runs the task {} of {}", task.name, task.group);
     }
-    match fleet.permit_in(group, node).filter(|permit| permit.step().is_some()) {
-        Some(permit) => format!("{name} holds permit {} ({complaint})", permit.id),
-        None => match evidence.balancers_objection(now, fleet, group, node) {
-            Some(objection) => format!("{name} is {complaint}, but {objection}"),
-            None => format!("{name} is {complaint}"),
+    match cluster.permit_in(group, node).filter(|permit| permit.step().is_some()) {
+        Some(permit) => format!("{name} holds permit {} ({state})", permit.id),
+        None => match reports.balancer_problem(now, cluster, group, node) {
+            Some(problem) => format!("{name} is {state}, but {problem}"),
+            None => format!("{name} is {state}"),
         },
     }
 }

@@ -8,23 +8,23 @@
 //! [`Machine`](baton_base::machine::Machine).
 
 mod alarms;
-pub mod errors;
-pub mod evidence;
 pub mod gates;
+pub mod health_reports;
 mod jobs;
 pub mod judge;
-pub mod left_open;
 pub mod maintenance;
-pub mod once;
 pub mod outage;
 mod presence;
 mod real_site;
-mod returns;
+pub mod request_errors;
+mod rollback_check;
 pub mod routes;
 mod services;
+pub mod singleton;
 pub mod traffic;
-mod unread;
-pub mod users;
+pub mod undrained;
+mod unreadable_balancers;
+pub mod user_impact;
 pub mod visits;
 pub mod voters;
 mod weights;
@@ -33,49 +33,49 @@ use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::agent::balancer::TrafficUpdate;
-use crate::agent::report::{Condition, Report, ServiceReport};
-use crate::agent::visit::VisitWord;
-use crate::fleet::Fleet;
-use crate::fleet::command::Command;
-use crate::fleet::group::Group;
-use crate::fleet::permit::{Permit, Purpose};
-use crate::fleet::rollout::Rollout;
+use crate::agent::report::{HealthReport, ServiceCondition, ServiceReport};
+use crate::agent::visit::VisitMessage;
+use crate::cluster::ClusterState;
+use crate::cluster::command::ClusterCommand;
+use crate::cluster::group::Group;
+use crate::cluster::permit::{Permit, PermitPurpose};
+use crate::cluster::rollout::Rollout;
 use baton_base::id::{GroupName, NodeId, PermitId, Round, Term, VoterId};
 use baton_base::time::{Instant, UnixTime, earliest};
 use baton_mesh::consensus::ReplicationProgress;
 
-use evidence::Evidence;
-use jobs::Scheduler;
+use health_reports::HealthReports;
+use jobs::JobScheduler;
 use judge::{RolloutEvaluation, RolloutProgress};
-use left_open::LeftOpen;
+use undrained::UndrainedConnections;
 use voters::{VoterManager, VoterStep};
 
 /// Pause between two questions to all members while a decision depends on the answers.
-const ASK_EVERY: Duration = Duration::from_millis(1000);
+const POLL_INTERVAL: Duration = Duration::from_millis(1000);
 
 /// Pause between two questions while no decision is pending. An idle leader of 20 nodes then used 0.83 % of a core
 /// instead of 0.97 %. The last answers are still fresh when a rollout begins ([`HEALTH_REPORT_AGE_MAX`]).
 ///
 /// [`HEALTH_REPORT_AGE_MAX`]: baton_base::limits::EVIDENCE_AGE_MAX
-const ASK_IDLE_EVERY: Duration = Duration::from_millis(2000);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(2000);
 
 /// Pause before a further question when a holder has taken a step, and the same for each member, if that is longer. A holder believes
 /// only readings of the balancers from a later round than its step, so it would otherwise wait for the next regular one.
-const ASK_SOON: Duration = Duration::from_millis(100);
-const ASK_SOON_PER_MEMBER: Duration = Duration::from_millis(5);
+const EARLY_POLL_DELAY: Duration = Duration::from_millis(100);
+const EARLY_POLL_DELAY_PER_MEMBER: Duration = Duration::from_millis(5);
 
 /// How long a decision may take to reach the log before it is considered lost.
-const DECISION_LOST_AFTER: Duration = Duration::from_secs(3);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pause between two judgments without new evidence, which are needed because evidence expires. The next input after
 /// the pause triggers one.
-const JUDGE_EVERY: Duration = Duration::from_millis(250);
+const JUDGE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Pause between two judgments for each member, as a judgment examines all of them.
-const JUDGE_PAUSE: Duration = Duration::from_micros(10);
+const JUDGE_DELAY_PER_MEMBER: Duration = Duration::from_micros(10);
 
 /// Pause between two checks of the voters.
-const VOTERS_EVERY: Duration = Duration::from_millis(500);
+const VOTER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Inputs of a coordinator.
 #[derive(Clone, Debug)]
@@ -88,7 +88,7 @@ pub enum Input {
         roster: bool,
     },
     /// Report of a member, identified by its connection.
-    Report(NodeId, Report),
+    Report(NodeId, HealthReport),
     /// A proposal of this coordinator was applied or refused, so the next decisions may follow.
     Decided,
     /// Time of the wall clock, once a second.
@@ -101,49 +101,49 @@ pub enum Input {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Request for a report from every member, including this node.
-    Ask(Round),
+    RequestReports(Round),
     /// Command to put into the log. Answered by `Decided`.
-    Propose(Command),
+    Propose(ClusterCommand),
     /// Change of the voters.
     Voters(VoterStep),
     /// Traffic update for the holder of a permit, or for a node with two instances.
-    Tell(NodeId, Option<PermitId>, GroupName, TrafficUpdate),
+    SendTraffic(NodeId, Option<PermitId>, GroupName, TrafficUpdate),
     /// Word for a node whose service fails its probe: whether the failure is shared.
     SharedFailure(NodeId, GroupName, bool),
     /// Word for a node about the visits of a group.
-    Visit(NodeId, GroupName, VisitWord),
+    Visit(NodeId, GroupName, VisitMessage),
 }
 
 /// Coordinator of the current leader.
 #[derive(Debug)]
 pub struct Coordinator {
-    evidence: Evidence,
-    left_open: LeftOpen,
+    reports: HealthReports,
+    undrained: UndrainedConnections,
     progress: BTreeMap<GroupName, RolloutProgress>,
     in_flight: BTreeMap<GroupName, Instant>,
     /// Time at which a permit for maintenance was proposed that is not in the log yet.
-    granting: Option<Instant>,
+    maintenance_proposed_at: Option<Instant>,
     /// Whether maintenance gets the next free place before the rollouts do. They take turns.
     is_maintenance_next: bool,
     /// Last traffic update for each node that gets them, and each of its groups.
-    told: BTreeMap<(NodeId, GroupName), (Option<PermitId>, TrafficUpdate)>,
+    sent_traffic: BTreeMap<(NodeId, GroupName), (Option<PermitId>, TrafficUpdate)>,
     /// Last word on a shared failure for each failing service, and its round.
-    words: BTreeMap<(NodeId, GroupName), (bool, Round)>,
+    sent_shared_failures: BTreeMap<(NodeId, GroupName), (bool, Round)>,
     /// Groups with a new server that waits for their files, and since when no other one serves.
     unserved_since: BTreeMap<GroupName, Instant>,
-    checkup_at: Instant,
+    next_service_check_at: Instant,
     /// Members that have left, and since when that is known here.
-    left: BTreeMap<NodeId, Instant>,
+    left_since: BTreeMap<NodeId, Instant>,
     voters: VoterManager,
-    jobs: Scheduler,
-    asked_at: Option<Instant>,
-    ask_at: Instant,
+    jobs: JobScheduler,
+    last_poll_at: Option<Instant>,
+    next_poll_at: Instant,
     /// Whether a holder behind a balancer has taken a step since the last question.
-    is_round_awaited: bool,
-    voters_at: Instant,
-    look_at: Option<Instant>,
+    needs_early_poll: bool,
+    next_voter_check_at: Instant,
+    rollout_wake_at: Option<Instant>,
     /// Whether new evidence came since the last judgment.
-    news: bool,
+    has_changes: bool,
     /// Earliest time of the next judgment: with new evidence, and without it.
     judge_from: Instant,
     judge_by: Instant,
@@ -154,25 +154,25 @@ impl Coordinator {
     /// Creates the coordinator of a node that became leader of `term` at `now`.
     pub fn new(now: Instant, term: Term) -> Self {
         Self {
-            evidence: Evidence::new(term),
-            left_open: LeftOpen::default(),
+            reports: HealthReports::new(term),
+            undrained: UndrainedConnections::default(),
             progress: BTreeMap::new(),
             in_flight: BTreeMap::new(),
-            granting: None,
+            maintenance_proposed_at: None,
             is_maintenance_next: true,
-            told: BTreeMap::new(),
-            words: BTreeMap::new(),
+            sent_traffic: BTreeMap::new(),
+            sent_shared_failures: BTreeMap::new(),
             unserved_since: BTreeMap::new(),
-            checkup_at: now,
-            left: BTreeMap::new(),
+            next_service_check_at: now,
+            left_since: BTreeMap::new(),
             voters: VoterManager::new(now),
-            jobs: Scheduler::default(),
-            asked_at: None,
-            ask_at: now,
-            is_round_awaited: false,
-            voters_at: now,
-            look_at: None,
-            news: false,
+            jobs: JobScheduler::default(),
+            last_poll_at: None,
+            next_poll_at: now,
+            needs_early_poll: false,
+            next_voter_check_at: now,
+            rollout_wake_at: None,
+            has_changes: false,
             judge_from: now,
             judge_by: now,
             outputs: VecDeque::new(),
@@ -180,61 +180,63 @@ impl Coordinator {
     }
 
     /// Handles an input that happened at `now`, with the replicated state `fleet`.
-    pub fn handle(&mut self, now: Instant, fleet: &Fleet, input: Input) {
-        let mut news = true;
+    pub fn handle(&mut self, now: Instant, cluster: &ClusterState, input: Input) {
+        let mut has_changes = true;
         let mut traffic = true;
         match input {
-            Input::Timeout => news = self.look_due().is_some_and(|at| at <= now),
+            Input::Timeout => has_changes = self.next_wake_at().is_some_and(|at| at <= now),
             Input::Changed { roster } => {
                 if roster {
-                    self.evidence.follow(now, fleet);
+                    self.reports.sync_members(now, cluster);
                 }
-                self.progress.retain(|name, _| fleet.groups().contains_key(name));
-                self.in_flight.retain(|name, _| fleet.groups().contains_key(name));
+                self.progress.retain(|name, _| cluster.groups().contains_key(name));
+                self.in_flight.retain(|name, _| cluster.groups().contains_key(name));
             }
             Input::Report(node, report) => {
                 traffic = !report.balancers.is_empty();
-                let is_step = self.tells_of_step(fleet, node, &report);
-                self.left_open.take(fleet, node, &report);
-                news = self.evidence.take(now, node, report);
-                self.is_round_awaited |= is_step && news;
+                let is_step = self.reports_holder_step(cluster, node, &report);
+                self.undrained.record(cluster, node, &report);
+                has_changes = self.reports.record(now, node, report);
+                self.needs_early_poll |= is_step && has_changes;
                 if traffic {
-                    self.evidence.count_requests(now, fleet, node);
+                    self.reports.count_requests(now, cluster, node);
                 }
             }
             Input::Decided => {
                 self.in_flight.clear();
-                self.granting = None;
+                self.maintenance_proposed_at = None;
             }
             Input::WallClock(wall) => {
-                self.check_services((now, wall), fleet);
+                self.check_services((now, wall), cluster);
                 self.outputs.extend(
-                    once::decisions(now, fleet, &self.evidence).into_iter().map(Output::Propose),
+                    singleton::lease_commands(now, cluster, &self.reports)
+                        .into_iter()
+                        .map(Output::Propose),
                 );
-                let commands = self.jobs.look((now, wall), fleet, &self.evidence).into_iter();
-                return self.outputs.extend(commands.map(Command::Job).map(Output::Propose));
+                let commands = self.jobs.poll((now, wall), cluster, &self.reports).into_iter();
+                return self.outputs.extend(commands.map(ClusterCommand::Job).map(Output::Propose));
             }
             Input::Voters(progress) => {
-                self.voters.progress(now, progress);
-                news = false;
+                self.voters.update_progress(now, progress);
+                has_changes = false;
             }
         }
-        self.ask(now, fleet);
-        self.news |= news;
+        self.poll_members(now, cluster);
+        self.has_changes |= has_changes;
         // Without a reading, no report would cause the updates that a rollback needs.
-        let is_unread = |name| !self.evidence.passed_over(now, fleet, name).is_empty();
-        if news || traffic || fleet.groups().keys().any(is_unread) {
-            self.tell_holders(now, fleet);
+        let is_unread = |name| !self.reports.ignored_watchers(now, cluster, name).is_empty();
+        if has_changes || traffic || cluster.groups().keys().any(is_unread) {
+            self.send_traffic_updates(now, cluster);
         }
-        if now >= if self.news { self.judge_from } else { self.judge_by } {
-            self.judge_all(now, fleet);
+        if now >= if self.has_changes { self.judge_from } else { self.judge_by } {
+            self.judge_all(now, cluster);
         }
-        self.manage_voters(now, fleet);
+        self.manage_voters(now, cluster);
     }
 
     /// Returns the connections that drains have left open.
-    pub fn left_open(&self) -> &LeftOpen {
-        &self.left_open
+    pub fn undrained_connections(&self) -> &UndrainedConnections {
+        &self.undrained
     }
 
     /// Returns the next output.
@@ -244,59 +246,75 @@ impl Coordinator {
 
     /// Returns when to wake the coordinator.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let look = if self.news { Some(self.judge_from) } else { self.look_due() };
+        let judgment_at =
+            if self.has_changes { Some(self.judge_from) } else { self.next_wake_at() };
         // Anything that is due before the next judgment waits for it.
-        let look = look.map(|at| at.max(self.judge_from));
-        earliest(Some(self.ask_at.min(self.voters_at)), look)
+        let judgment_at = judgment_at.map(|at| at.max(self.judge_from));
+        earliest(Some(self.next_poll_at.min(self.next_voter_check_at)), judgment_at)
     }
 
     /// Whether a holder that asks to begin may do so, by the current evidence. If the permit has begun before, the
     /// holder continues when its service is out of action or already runs the target release, or, for maintenance, when no
     /// balancer sends to it. Otherwise the request is judged like the first one: a service that is not proven ready, as
     /// its daemon has just started, may still serve.
-    pub fn may_begin(&self, now: Instant, fleet: &Fleet, node: NodeId, permit: PermitId) -> bool {
-        let held = fleet.permits().get(&permit).filter(|permit| permit.node == node);
+    pub fn may_begin(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        node: NodeId,
+        permit: PermitId,
+    ) -> bool {
+        let held = cluster.permits().get(&permit).filter(|permit| permit.node == node);
         held.is_some_and(|permit| {
             let step = permit.step();
             let service =
-                step.and_then(|step| self.evidence.service(now, fleet, &step.group, node));
-            let harmless = |it: &ServiceReport| match it.condition {
-                Condition::Moving { .. }
-                | Condition::Undrained { .. }
-                | Condition::AwaitsBalancer
-                | Condition::Absent
-                | Condition::Dead { .. } => true,
-                Condition::Available
-                | Condition::Settling
-                | Condition::Unready { .. }
-                | Condition::SwitchedOff { .. }
-                | Condition::Unseen => {
-                    it.release == step.map(|step| step.release) && !fleet.restarts(permit)
+                step.and_then(|step| self.reports.service(now, cluster, &step.group, node));
+            let harmless = |service_report: &ServiceReport| match service_report.condition {
+                ServiceCondition::Moving { .. }
+                | ServiceCondition::Undrained { .. }
+                | ServiceCondition::AwaitsBalancer
+                | ServiceCondition::Absent
+                | ServiceCondition::Dead { .. } => true,
+                ServiceCondition::Available
+                | ServiceCondition::Settling
+                | ServiceCondition::Unready { .. }
+                | ServiceCondition::SwitchedOff { .. }
+                | ServiceCondition::Unseen => {
+                    service_report.release == step.map(|step| step.release)
+                        && !cluster.is_restart_permit(permit)
                 }
             };
             // What an earlier incarnation has told the balancers, only they can prove.
             let is_withdrawn = || {
-                let mut groups = groups_of(fleet, permit).peekable();
+                let mut groups = affected_groups(cluster, permit).peekable();
                 permit.maintenance().is_some()
                     && groups.peek().is_some()
-                    && groups.all(|name| self.evidence.is_cut_off(now, fleet, name, node))
+                    && groups.all(|name| self.reports.is_cut_off(now, cluster, name, node))
             };
-            let goes_on = permit.has_begun() && (service.is_some_and(harmless) || is_withdrawn());
-            let once = !self.evidence.is_double(now, node);
+            let may_continue =
+                permit.has_begun() && (service.is_some_and(harmless) || is_withdrawn());
+            let is_unique = !self.reports.is_duplicated(now, node);
             let is_listed = step.is_none_or(|step| {
-                self.evidence.former_port(now, fleet, &step.group, node).is_none()
-                    && !self.evidence.awaits_ports(now, fleet, &step.group)
+                self.reports.stale_port_blocker(now, cluster, &step.group, node).is_none()
+                    && !self.reports.awaits_ports(now, cluster, &step.group)
             });
-            once && is_listed
-                && (goes_on || judge::evidence_allows(now, fleet, &self.evidence, permit))
+            is_unique
+                && is_listed
+                && (may_continue || judge::reports_allow_begin(now, cluster, &self.reports, permit))
         })
     }
 
     /// Whether a holder whose services are ready may close: the balancers are seen to send to them.
-    pub fn may_close(&self, now: Instant, fleet: &Fleet, node: NodeId, permit: PermitId) -> bool {
-        fleet.permits().get(&permit).is_none_or(|permit| {
-            let mut groups = groups_of(fleet, permit);
-            groups.all(|name| self.evidence.is_sent_to(now, fleet, name, node))
+    pub fn may_close(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        node: NodeId,
+        permit: PermitId,
+    ) -> bool {
+        cluster.permits().get(&permit).is_none_or(|permit| {
+            let mut groups = affected_groups(cluster, permit);
+            groups.all(|name| self.reports.receives_traffic(now, cluster, name, node))
         })
     }
 
@@ -304,151 +322,166 @@ impl Coordinator {
     ///
     /// # Errors
     /// The other voters could not agree without the member.
-    pub fn unseat(&mut self, now: Instant, fleet: &Fleet, node: NodeId) -> Result<(), String> {
-        self.voters.unseat(now, fleet, node)?;
-        self.voters_at = now;
+    pub fn remove_voter(
+        &mut self,
+        now: Instant,
+        cluster: &ClusterState,
+        node: NodeId,
+    ) -> Result<(), String> {
+        self.voters.remove_voter(now, cluster, node)?;
+        self.next_voter_check_at = now;
         Ok(())
     }
 
     /// Returns the evidence from the members.
-    pub fn evidence(&self) -> &Evidence {
-        &self.evidence
+    pub fn reports(&self) -> &HealthReports {
+        &self.reports
     }
 
     /// Returns the rollout that is under way on a group, with its progress.
     pub fn evaluation<'a>(
         &'a self,
         now: Instant,
-        fleet: &'a Fleet,
+        cluster: &'a ClusterState,
         name: &'a GroupName,
     ) -> Option<(RolloutEvaluation<'a>, &'a RolloutProgress)> {
-        let (group, evidence) = (fleet.groups().get(name)?, &self.evidence);
+        let (group, reports) = (cluster.groups().get(name)?, &self.reports);
         let rollout = group.active()?;
-        let evaluation = RolloutEvaluation { now, fleet, evidence, name, group, rollout };
+        let evaluation = RolloutEvaluation { now, cluster, reports, name, group, rollout };
         Some((evaluation, self.progress.get(name)?))
     }
 
     /// Returns whether a report shows a new condition of a service that is under a permit, and whose balancers are read.
-    fn tells_of_step(&self, fleet: &Fleet, node: NodeId, report: &Report) -> bool {
-        let held = fleet.permits().values().filter(|it| it.node == node && it.has_begun());
-        held.flat_map(|permit| groups_of(fleet, permit)).any(|name| {
-            let last = self.evidence.last_report(node).and_then(|it| it.services.get(name));
+    fn reports_holder_step(
+        &self,
+        cluster: &ClusterState,
+        node: NodeId,
+        report: &HealthReport,
+    ) -> bool {
+        let held = cluster.permits().values().filter(|it| it.node == node && it.has_begun());
+        held.flat_map(|permit| affected_groups(cluster, permit)).any(|name| {
+            let last = self.reports.last_report(node).and_then(|it| it.services.get(name));
             let [last, new] = [last, report.services.get(name)].map(|it| Some(&it?.condition));
-            last != new && fleet.groups().get(name).is_some_and(|it| !it.watchers.is_empty())
+            last != new && cluster.groups().get(name).is_some_and(|it| !it.watchers.is_empty())
         })
     }
 
-    fn ask(&mut self, now: Instant, fleet: &Fleet) {
-        let decides = fleet.groups().values().any(|group| group.active().is_some());
-        let decides = decides || !fleet.permits().is_empty() || !fleet.waiting().is_empty();
-        let pause = if decides { ASK_EVERY } else { ASK_IDLE_EVERY };
-        let members = u32::try_from(fleet.members().len()).unwrap_or(u32::MAX);
-        let soon = ASK_SOON_PER_MEMBER.saturating_mul(members).clamp(ASK_SOON, pause);
-        let wait = if self.is_round_awaited { soon } else { pause };
-        self.ask_at = self.asked_at.map_or(now, |asked| asked.after(wait));
-        if now >= self.ask_at {
-            (self.asked_at, self.ask_at, self.is_round_awaited) =
-                (Some(now), now.after(pause), false);
-            let round = self.evidence.ask(now);
-            self.outputs.push_back(Output::Ask(round));
+    fn poll_members(&mut self, now: Instant, cluster: &ClusterState) {
+        let is_deciding = cluster.groups().values().any(|group| group.active().is_some());
+        let is_deciding = is_deciding
+            || !cluster.permits().is_empty()
+            || !cluster.waiting_maintenance().is_empty();
+        let interval = if is_deciding { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
+        let members = u32::try_from(cluster.members().len()).unwrap_or(u32::MAX);
+        let soon =
+            EARLY_POLL_DELAY_PER_MEMBER.saturating_mul(members).clamp(EARLY_POLL_DELAY, interval);
+        let wait = if self.needs_early_poll { soon } else { interval };
+        self.next_poll_at = self.last_poll_at.map_or(now, |asked| asked.after(wait));
+        if now >= self.next_poll_at {
+            (self.last_poll_at, self.next_poll_at, self.needs_early_poll) =
+                (Some(now), now.after(interval), false);
+            let round = self.reports.start_round(now);
+            self.outputs.push_back(Output::RequestReports(round));
         }
     }
 
     /// Sends each holder, and each node with two instances, its traffic update when that has changed or answers a newer
     /// question.
-    fn tell_holders(&mut self, now: Instant, fleet: &Fleet) {
-        let before = core::mem::take(&mut self.told);
-        let holders = fleet
-            .permits()
-            .values()
-            .flat_map(|it| groups_of(fleet, it).map(|name| (it.node, name, Some(it.id))));
-        let watched = fleet.groups().iter().filter(|(_, group)| group.is_watched());
+    fn send_traffic_updates(&mut self, now: Instant, cluster: &ClusterState) {
+        let before = core::mem::take(&mut self.sent_traffic);
+        let holders = cluster.permits().values().flat_map(|permit| {
+            affected_groups(cluster, permit).map(|name| (permit.node, name, Some(permit.id)))
+        });
+        let watched = cluster.groups().iter().filter(|(_, group)| group.is_watched());
         let members = watched.flat_map(|(name, group)| {
             group.members.iter().map(move |(node, it)| (*node, name, it.ports))
         });
         let with_spare = members.filter_map(|(node, name, ports)| {
             ports.side_by_side?;
-            self.evidence
-                .service(now, fleet, name, node)?
+            self.reports
+                .service(now, cluster, name, node)?
                 .spare
                 .as_ref()
                 .map(|_| (node, name, None))
         });
         for (node, name, permit) in holders.chain(with_spare) {
             let key = (node, name.clone());
-            let update = self.evidence.traffic_to_tell(now, fleet, name, node);
-            let Some(update) = update.filter(|_| !self.told.contains_key(&key)) else { continue };
+            let update = self.reports.traffic_to_report(now, cluster, name, node);
+            let Some(update) = update.filter(|_| !self.sent_traffic.contains_key(&key)) else {
+                continue;
+            };
             if before.get(&key) != Some(&(permit, update)) {
-                self.outputs.push_back(Output::Tell(node, permit, name.clone(), update));
+                self.outputs.push_back(Output::SendTraffic(node, permit, name.clone(), update));
             }
-            self.told.insert(key, (permit, update));
+            self.sent_traffic.insert(key, (permit, update));
         }
     }
 
     /// Returns when time alone may change a judgment.
-    fn look_due(&self) -> Option<Instant> {
-        let proposed = self.in_flight.values().chain(&self.granting);
-        let lost = proposed.map(|since| since.after(DECISION_LOST_AFTER)).min();
-        earliest(self.look_at, lost)
+    fn next_wake_at(&self) -> Option<Instant> {
+        let proposed = self.in_flight.values().chain(&self.maintenance_proposed_at);
+        let lost = proposed.map(|since| since.after(PROPOSAL_TIMEOUT)).min();
+        earliest(self.rollout_wake_at, lost)
     }
 
-    fn judge_all(&mut self, now: Instant, fleet: &Fleet) {
-        let members = u32::try_from(fleet.members().len()).unwrap_or(u32::MAX);
-        self.news = false;
-        self.judge_from = now.after(JUDGE_PAUSE.saturating_mul(members));
-        self.judge_by = now.after(JUDGE_EVERY).max(self.judge_from);
-        self.in_flight.retain(|_, since| now.since(*since) < DECISION_LOST_AFTER);
-        self.granting = self.granting.filter(|since| now.since(*since) < DECISION_LOST_AFTER);
-        self.look_at = None;
-        self.tell_failing(now, fleet);
-        self.follow_visits(now, fleet);
-        self.follow_real_sites(now, fleet);
+    fn judge_all(&mut self, now: Instant, cluster: &ClusterState) {
+        let members = u32::try_from(cluster.members().len()).unwrap_or(u32::MAX);
+        self.has_changes = false;
+        self.judge_from = now.after(JUDGE_DELAY_PER_MEMBER.saturating_mul(members));
+        self.judge_by = now.after(JUDGE_INTERVAL).max(self.judge_from);
+        self.in_flight.retain(|_, since| now.since(*since) < PROPOSAL_TIMEOUT);
+        self.maintenance_proposed_at =
+            self.maintenance_proposed_at.filter(|since| now.since(*since) < PROPOSAL_TIMEOUT);
+        self.rollout_wake_at = None;
+        self.notify_failing_servers(now, cluster);
+        self.update_visit_checks(now, cluster);
+        self.update_site_checks(now, cluster);
         // Broken servers go first: a rollback does not wait for maintenance.
-        let goes_back = |group: &Group| group.active().is_some_and(Rollout::is_back);
-        let first = self.is_maintenance_next && !fleet.groups().values().any(goes_back);
-        if first && self.grant_maintenance(now, fleet) {
+        let is_rolling_back = |group: &Group| group.active().is_some_and(Rollout::is_rolling_back);
+        let first = self.is_maintenance_next && !cluster.groups().values().any(is_rolling_back);
+        if first && self.grant_maintenance(now, cluster) {
             self.is_maintenance_next = false;
             return; // the rollouts are judged when this permit is in the log
         }
-        let granted = self.judge_rollouts(now, fleet);
+        let granted = self.judge_rollouts(now, cluster);
         self.is_maintenance_next |= granted;
         if !first && !granted {
-            self.grant_maintenance(now, fleet);
+            self.grant_maintenance(now, cluster);
         }
     }
 
     /// Judges the rollout of each group, and returns whether that has proposed any permits.
-    fn judge_rollouts(&mut self, now: Instant, fleet: &Fleet) -> bool {
+    fn judge_rollouts(&mut self, now: Instant, cluster: &ClusterState) -> bool {
         let mut granted = false;
-        for (name, group) in fleet.groups() {
+        for (name, group) in cluster.groups() {
             let Some(rollout) = group.active() else {
                 self.progress.remove(name);
                 continue;
             };
             let progress = self.progress.entry(name.clone()).or_default();
             let evaluation =
-                RolloutEvaluation { now, fleet, evidence: &self.evidence, name, group, rollout };
+                RolloutEvaluation { now, cluster, reports: &self.reports, name, group, rollout };
             let decision = evaluation.judge(progress);
-            self.look_at = earliest(self.look_at, progress.poll_timeout(now));
+            self.rollout_wake_at = earliest(self.rollout_wake_at, progress.poll_timeout(now));
             let Some(decision) = decision.filter(|_| !self.in_flight.contains_key(name)) else {
                 continue;
             };
             granted |= !decision.grants.is_empty() || decision.task.is_some();
             self.in_flight.insert(name.clone(), now);
-            self.outputs.push_back(Output::Propose(Command::Decide(decision)));
+            self.outputs.push_back(Output::Propose(ClusterCommand::Decide(decision)));
         }
         granted
     }
 
-    fn manage_voters(&mut self, now: Instant, fleet: &Fleet) {
-        if now < self.voters_at {
+    fn manage_voters(&mut self, now: Instant, cluster: &ClusterState) {
+        if now < self.next_voter_check_at {
             return;
         }
-        self.voters_at = now.after(VOTERS_EVERY);
-        match self.voters.look(now, fleet, &self.evidence) {
+        self.next_voter_check_at = now.after(VOTER_CHECK_INTERVAL);
+        match self.voters.next_step(now, cluster, &self.reports) {
             None => {}
-            Some(VoterStep::Allot(node)) => {
-                self.outputs.push_back(Output::Propose(Command::AllotVoter { node }));
+            Some(VoterStep::Nominate(node)) => {
+                self.outputs.push_back(Output::Propose(ClusterCommand::AllotVoter { node }));
             }
             Some(step) => self.outputs.push_back(Output::Voters(step)),
         }
@@ -456,11 +489,14 @@ impl Coordinator {
 }
 
 /// Returns the groups in which a permit takes its holder out of service.
-fn groups_of<'a>(fleet: &'a Fleet, permit: &'a Permit) -> impl Iterator<Item = &'a GroupName> {
+fn affected_groups<'a>(
+    cluster: &'a ClusterState,
+    permit: &'a Permit,
+) -> impl Iterator<Item = &'a GroupName> {
     let holds = move |(name, group): &(&GroupName, &Group)| match &permit.purpose {
-        Purpose::Rollout(step) => step.group == **name,
-        Purpose::Maintenance(_) => group.counts(permit.node),
-        Purpose::Task(_) => false,
+        PermitPurpose::Rollout(step) => step.group == **name,
+        PermitPurpose::Maintenance(_) => group.counts(permit.node),
+        PermitPurpose::Task(_) => false,
     };
-    fleet.groups().iter().filter(holds).map(|(name, _)| name)
+    cluster.groups().iter().filter(holds).map(|(name, _)| name)
 }

@@ -3,41 +3,43 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use super::evidence::Evidence;
-use crate::agent::balancer::Traffic;
-use crate::agent::report::Condition;
-use crate::fleet::Fleet;
-use crate::fleet::absence::{ABSENT_AFTER_MIN, Presence};
-use crate::fleet::convergence::CatchUp;
-use crate::fleet::group::Group;
+use super::health_reports::HealthReports;
+use crate::agent::balancer::InstanceTraffic;
+use crate::agent::report::ServiceCondition;
+use crate::cluster::ClusterState;
+use crate::cluster::absence::{ABSENT_AFTER_MIN, PresenceChange};
+use crate::cluster::convergence::CatchUp;
+use crate::cluster::group::Group;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
 /// Time for which a server that has left stays in the roster, so that it hears of its own entry.
-pub(super) const FAREWELL: Duration = Duration::from_secs(3);
+pub(super) const DEPARTURE_DELAY: Duration = Duration::from_secs(3);
 
-impl Evidence {
+impl HealthReports {
     /// Returns the members that have been silent for the group's `absent_after`, and to which every balancer is seen to send
     /// nothing. Without a reading, there are none. A person's consent to downtime shortens the silence, and needs no balancer.
-    pub(super) fn missing(
+    pub(super) fn absence_candidates(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         (name, group): (&GroupName, &Group),
     ) -> BTreeSet<NodeId> {
         // The way back leaves dead servers behind by its own rule.
-        let has_consent = group.has_consent(fleet.level()) && !group.is_going_back();
-        let after = has_consent.then_some(ABSENT_AFTER_MIN).or(group.policy.absent_after.time());
+        let has_consent = group.has_downtime_consent(cluster.level()) && !group.is_rolling_back();
+        let after =
+            has_consent.then_some(ABSENT_AFTER_MIN).or(group.policy.absent_after.duration());
         let Some(after) = after else { return BTreeSet::new() };
-        let silent = self.silent(now, fleet).into_iter().filter(|it| it.length >= after);
+        let unreachable =
+            self.unreachable_members(now, cluster).into_iter().filter(|it| it.length >= after);
         let is_unused = |node: &NodeId| {
-            self.is_cut_off(now, fleet, name, *node)
+            self.is_cut_off(now, cluster, name, *node)
                 || (has_consent && !group.is_watched())
                 || mutant::active(Mutant::AbsentWhileUsed)
         };
-        silent
+        unreachable
             .map(|it| it.node)
             .filter(|it| group.members.contains_key(it))
             .filter(is_unused)
@@ -45,40 +47,43 @@ impl Evidence {
     }
 
     /// Returns the next server that leaves the count of a group, or returns to it.
-    pub(super) fn presence(
+    pub(super) fn next_presence_change(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         (name, group): (&GroupName, &Group),
-    ) -> Option<Presence> {
-        let has_users = |node| {
+    ) -> Option<PresenceChange> {
+        let has_traffic = |node| {
             let traffic =
-                self.traffic(now, fleet, name, node).into_iter().flat_map(|it| it.traffic);
-            traffic.into_iter().any(|it| !matches!(it, Traffic::Nowhere { .. } | Traffic::Unknown))
-                && !mutant::active(Mutant::AbsentWhileUsed)
+                self.traffic(now, cluster, name, node).into_iter().flat_map(|it| it.traffic);
+            traffic.into_iter().any(|slot_traffic| {
+                !matches!(slot_traffic, InstanceTraffic::Nowhere { .. } | InstanceTraffic::Unknown)
+            }) && !mutant::active(Mutant::AbsentWhileUsed)
         };
-        let presence = |node, is_absent| Presence { group: name.clone(), node, is_absent };
-        let is_back = |node: &NodeId| self.fresh(now, fleet, *node).is_some() || has_users(*node);
+        let presence = |node, is_absent| PresenceChange { group: name.clone(), node, is_absent };
+        let is_back =
+            |node: &NodeId| self.fresh_report(now, cluster, *node).is_some() || has_traffic(*node);
         if let Some(node) = group.absent().find(is_back) {
             return Some(presence(node, false));
         }
-        let missing = self.missing(now, fleet, (name, group)).into_iter();
+        let missing = self.absence_candidates(now, cluster, (name, group)).into_iter();
         let mut spared = missing.filter(|node| group.counts(*node) && group.can_spare_one());
         spared.next().map(|node| presence(node, true))
     }
 
     /// Returns the rollout for servers that need a permit to catch up.
-    pub(super) fn catch_up(
+    pub(super) fn next_catch_up(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         (name, group): (&GroupName, &Group),
     ) -> Option<CatchUp> {
         let stable = group
             .stable
-            .filter(|_| group.is_settled() && group.planned_limit(fleet.level()).is_ok())?;
+            .filter(|_| group.is_settled() && group.planned_limit(cluster.level()).is_ok())?;
         let needs_permit = |node: &NodeId| {
-            let (report, member) = (self.fresh(now, fleet, *node)?, group.members.get(node)?);
+            let (report, member) =
+                (self.fresh_report(now, cluster, *node)?, group.members.get(node)?);
             let service = report.services.get(name)?;
             // With two slots, a server follows its record in the log by itself.
             let follows = member.ports.side_by_side.is_some()
@@ -86,17 +91,18 @@ impl Evidence {
                 && service.release != Some(stable);
             let can_move = match service.condition {
                 // The permit would stay open for as long as a person keeps the server out of the balancer.
-                Condition::Available => self.is_sent_to(now, fleet, name, *node),
-                Condition::Unready { .. } | Condition::Dead { .. } => true,
+                ServiceCondition::Available => self.receives_traffic(now, cluster, name, *node),
+                ServiceCondition::Unready { .. } | ServiceCondition::Dead { .. } => true,
                 _ => false,
             };
-            let is_free = fleet.permit_in(name, *node).is_none() && !self.is_double(now, *node);
+            let is_free =
+                cluster.permit_in(name, *node).is_none() && !self.is_duplicated(now, *node);
             let lacks_settings = service.settings.revision != group.settings.in_force
-                && group.settings.is_open_to(*node)
+                && group.settings.is_readable_by(*node)
                 && !mutant::active(Mutant::StaleSettingsStay);
-            let is_other =
+            let is_outdated =
                 service.release.is_some_and(|release| release != stable || lacks_settings);
-            Some(is_other && !follows && can_move && is_free && report.staged.contains(&stable))
+            Some(is_outdated && !follows && can_move && is_free && report.staged.contains(&stable))
         };
         let servers = group.counted().filter(|it| needs_permit(it) == Some(true)).collect_set();
         (!servers.is_empty()).then(|| CatchUp {

@@ -2,84 +2,94 @@
 
 use core::time::Duration;
 
-use super::alarms::Checkup;
-use super::presence::FAREWELL;
+use super::alarms::AlarmCheck;
+use super::presence::DEPARTURE_DELAY;
 use super::{Coordinator, Output};
-use crate::fleet::Fleet;
-use crate::fleet::command::Command;
-use crate::fleet::departure::Departure;
-use crate::fleet::settings::SettingsCommand;
-use crate::fleet::settings::newcomers::{Lack, Parity, ParityReport};
+use crate::cluster::ClusterState;
+use crate::cluster::command::ClusterCommand;
+use crate::cluster::departure::Departure;
+use crate::cluster::settings::SettingsCommand;
+use crate::cluster::settings::consistency::{Consistency, ConsistencyReport, Inconsistency};
 use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::time::{Instant, UnixTime};
 
 /// Pause between two checkups of the services. Each adds at most two entries for a group to the log.
-const CHECKUP_EVERY: Duration = Duration::from_millis(1_900);
+const SERVICE_CHECK_INTERVAL: Duration = Duration::from_millis(1_900);
 
 /// Time without a serving server after which a new one starts without the group's files. A restart of a daemon is shorter.
 const UNSERVED_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Coordinator {
     /// Tells each failing server whether it stays in the balancers: at once, and again in each round, as a message may be lost.
-    pub(super) fn tell_failing(&mut self, now: Instant, fleet: &Fleet) {
-        self.evidence.follow_outages(now, fleet);
-        let before = core::mem::take(&mut self.words);
-        for name in fleet.groups().keys() {
+    pub(super) fn notify_failing_servers(&mut self, now: Instant, cluster: &ClusterState) {
+        self.reports.update_outages(now, cluster);
+        let before = core::mem::take(&mut self.sent_shared_failures);
+        for name in cluster.groups().keys() {
             // A new leader that has not heard most servers yet must not take back the word of the last one.
-            let outage = self
-                .evidence
-                .outage(name)
-                .filter(|it| it.is_shared || self.evidence.has_listened(now));
+            let outage = self.reports.outage(name).filter(|outage_state| {
+                outage_state.is_shared || self.reports.has_waited_for_reports(now)
+            });
             let Some(outage) = outage else { continue };
-            let stays = outage.keeps_running();
-            let word = (stays, self.evidence.round());
+            let stays = outage.keeps_failing_servers();
+            let message = (stays, self.reports.round());
             for key in outage.running.iter().map(|node| (*node, name.clone())) {
-                if before.get(&key) != Some(&word) {
+                if before.get(&key) != Some(&message) {
                     self.outputs.push_back(Output::SharedFailure(key.0, name.clone(), stays));
                 }
-                self.words.insert(key, word);
+                self.sent_shared_failures.insert(key, message);
             }
         }
     }
 
     /// Records crashes and alarms, and follows the servers that come and go.
-    pub(super) fn check_services(&mut self, (now, wall): (Instant, UnixTime), fleet: &Fleet) {
-        if fleet.level() < Level::FOURTH
-            || now < self.checkup_at
-            || !self.evidence.has_listened(now)
+    pub(super) fn check_services(
+        &mut self,
+        (now, wall): (Instant, UnixTime),
+        cluster: &ClusterState,
+    ) {
+        if cluster.level() < Level::FOURTH
+            || now < self.next_service_check_at
+            || !self.reports.has_waited_for_reports(now)
         {
             return;
         }
-        self.checkup_at = now.after(CHECKUP_EVERY);
-        self.evidence.tidy_requests(now, fleet);
-        let evidence = &self.evidence;
-        for (name, group) in fleet.groups() {
-            let news = Checkup { now, wall, fleet, evidence, name, group }
-                .news()
-                .map(Command::RecordHealth);
+        self.next_service_check_at = now.after(SERVICE_CHECK_INTERVAL);
+        self.reports.prune_requests(now, cluster);
+        let reports = &self.reports;
+        for (name, group) in cluster.groups() {
+            let health_update = AlarmCheck { now, wall, cluster, reports, name, group }
+                .health_update()
+                .map(ClusterCommand::RecordHealth);
             // The first of these changes the generation of the group, which the second names.
-            let presence = evidence.presence(now, fleet, (name, group)).map(Command::SetPresence);
-            let step = presence
-                .or_else(|| evidence.catch_up(now, fleet, (name, group)).map(Command::CatchUp));
-            self.outputs.extend(news.into_iter().chain(step).map(Output::Propose));
+            let presence = reports
+                .next_presence_change(now, cluster, (name, group))
+                .map(ClusterCommand::SetPresence);
+            let step = presence.or_else(|| {
+                reports.next_catch_up(now, cluster, (name, group)).map(ClusterCommand::CatchUp)
+            });
+            self.outputs.extend(health_update.into_iter().chain(step).map(Output::Propose));
         }
-        self.admit_needed_servers(now, fleet);
-        self.remove_leavers(now, fleet);
+        self.admit_needed_servers(now, cluster);
+        self.remove_departed_members(now, cluster);
     }
 
     /// Lets new servers start without the files of a group that no other server has served for a while.
-    fn admit_needed_servers(&mut self, now: Instant, fleet: &Fleet) {
+    fn admit_needed_servers(&mut self, now: Instant, cluster: &ClusterState) {
         let before = core::mem::take(&mut self.unserved_since);
-        for (name, group) in fleet.groups() {
-            let awaits_files =
-                |node: &NodeId| matches!(fleet.lack(group, *node), Some(Lack::Files(_)));
+        for (name, group) in cluster.groups() {
+            let awaits_files = |node: &NodeId| {
+                matches!(cluster.inconsistency(group, *node), Some(Inconsistency::Files(_)))
+            };
             let waiting = Vec::from_iter(group.members.keys().copied().filter(awaits_files));
             // A server that a rollout restarts is back before a new one could start.
             let is_serving = |node| {
-                self.evidence.serves_well(now, fleet, name, node)
-                    || self.evidence.outage(name).is_some_and(|outage| outage.keeps_in(node))
-                    || self.evidence.is_restarting(now, fleet, name, node)
+                self.reports.is_serving(now, cluster, name, node)
+                    || self
+                        .reports
+                        .outage(name)
+                        .is_some_and(|outage| outage.keeps_in_balancer(node))
+                    || self.reports.is_restarting(now, cluster, name, node)
             };
             if waiting.is_empty() || group.counted().any(is_serving) {
                 continue;
@@ -88,21 +98,27 @@ impl Coordinator {
             self.unserved_since.insert(name.clone(), since);
             for node in waiting.into_iter().filter(|_| now.since(since) >= UNSERVED_TIMEOUT) {
                 let (group, person) = (name.clone(), String::new());
-                let report =
-                    ParityReport { group, node, lines: None, parity: Parity::Needed(()), person };
-                self.outputs
-                    .push_back(Output::Propose(Command::Settings(SettingsCommand::Parity(report))));
+                let report = ConsistencyReport {
+                    group,
+                    node,
+                    lines: None,
+                    parity: Consistency::Needed(()),
+                    person,
+                };
+                self.outputs.push_back(Output::Propose(ClusterCommand::Settings(
+                    SettingsCommand::Parity(report),
+                )));
             }
         }
     }
 
     /// Removes the members that have left, once they have had time to hear of that.
-    fn remove_leavers(&mut self, now: Instant, fleet: &Fleet) {
-        self.left.retain(|node, _| fleet.has_left(*node));
-        for (node, _) in fleet.members().iter().filter(|(_, member)| member.has_left) {
-            if now.since(*self.left.entry(*node).or_insert(now)) >= FAREWELL {
+    fn remove_departed_members(&mut self, now: Instant, cluster: &ClusterState) {
+        self.left_since.retain(|node, _| cluster.has_left(*node));
+        for (node, _) in cluster.members().iter().filter(|(_, member)| member.has_left) {
+            if now.since(*self.left_since.entry(*node).or_insert(now)) >= DEPARTURE_DELAY {
                 self.outputs
-                    .push_back(Output::Propose(Command::Depart(Departure::Complete(*node))));
+                    .push_back(Output::Propose(ClusterCommand::Depart(Departure::Complete(*node))));
             }
         }
     }

@@ -6,45 +6,46 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::agent::balancer::{
-    AgentLink, BalancerStatus, Server, ServerCounters, Traffic, TrafficUpdate,
+    AgentCheckState, BackendServer, BalancerStatus, InstanceTraffic, ServerCounters, TrafficUpdate,
 };
-use crate::agent::report::Condition;
-use crate::coordinator::evidence::Evidence;
-use crate::fleet::Fleet;
-use crate::fleet::group::Ports;
+use crate::agent::report::ServiceCondition;
+use crate::cluster::ClusterState;
+use crate::cluster::group::Ports;
+use crate::coordinator::health_reports::HealthReports;
 use crate::slot::{ServerName, Slot};
 use baton_base::id::{GroupName, NodeId, NodeName, Round};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
-impl Evidence {
+impl HealthReports {
     /// Returns the traffic to `node` by fresh readings; `None` if nobody watches the balancers or `node` is not a
     /// member.
     pub fn traffic(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
     ) -> Option<TrafficUpdate> {
-        self.traffic_without(now, fleet, (name, node), &BTreeSet::new())
+        self.traffic_without(now, cluster, (name, node), &BTreeSet::new())
     }
 
-    /// Like [`Self::traffic`], as if the group did not have the balancers of `left_out`.
+    /// Like [`Self::traffic`], as if the group did not have the balancers of `excluded`.
     pub(super) fn traffic_without(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         (name, node): (&GroupName, NodeId),
-        left_out: &BTreeSet<NodeId>,
+        excluded: &BTreeSet<NodeId>,
     ) -> Option<TrafficUpdate> {
         let watchers =
-            fleet.groups().get(name)?.watchers_of(node).filter(|it| !left_out.contains(it));
+            cluster.groups().get(name)?.watchers_of(node).filter(|it| !excluded.contains(it));
         watchers.clone().next()?;
-        let readings = watchers.map(|it| self.fresh(now, fleet, it)?.balancers.get(name));
+        let readings =
+            watchers.map(|watcher| self.fresh_report(now, cluster, watcher)?.balancers.get(name));
         let count = |slot| {
             let (server, mut counters) =
-                (server_name(fleet, name, node, slot)?, ServerCounters::default());
+                (server_name(cluster, name, node, slot)?, ServerCounters::default());
             readings
                 .clone()
                 .for_each(|reading| counters.add(reading.map(|it| &it.status), &server));
@@ -52,7 +53,7 @@ impl Evidence {
         };
         let first = count(Slot::First)?;
         let second =
-            if ports(fleet, name, node).has_second() { count(Slot::Second)? } else { first };
+            if ports(cluster, name, node).has_second_port() { count(Slot::Second)? } else { first };
         let round =
             readings.map(|reading| reading.map_or(Round::default(), |it| it.round)).min()?;
         let agent = first.agent().max(second.agent());
@@ -68,10 +69,17 @@ impl Evidence {
     }
 
     /// Whether every balancer that counts sends to the active instance of `node`.
-    pub fn is_sent_to(&self, now: Instant, fleet: &Fleet, name: &GroupName, node: NodeId) -> bool {
-        let update = self.heeded_traffic(now, fleet, name, node);
-        update.is_none_or(|update| update.to(self.active_slot(name, node)) == Traffic::Everywhere)
-            || mutant::active(Mutant::UnseenByBalancer)
+    pub fn receives_traffic(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        node: NodeId,
+    ) -> bool {
+        let update = self.effective_traffic(now, cluster, name, node);
+        update.is_none_or(|update| {
+            update.for_slot(self.active_slot(name, node)) == InstanceTraffic::Everywhere
+        }) || mutant::active(Mutant::UnseenByBalancer)
     }
 
     /// Whether the service is proven to serve nobody, so that a repair takes nothing away. It is dead, or it is not
@@ -79,96 +87,113 @@ impl Evidence {
     pub fn serves_nobody(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
     ) -> bool {
         let cut_off =
-            self.heeded_traffic(now, fleet, name, node).is_some_and(TrafficUpdate::is_cut_off);
-        match self.service(now, fleet, name, node).map(|service| &service.condition) {
-            Some(Condition::Dead { .. }) => true,
-            Some(Condition::Unready { .. }) => cut_off,
+            self.effective_traffic(now, cluster, name, node).is_some_and(TrafficUpdate::is_cut_off);
+        match self.service(now, cluster, name, node).map(|service| &service.condition) {
+            Some(ServiceCondition::Dead { .. }) => true,
+            Some(ServiceCondition::Unready { .. }) => cut_off,
             _ => false,
         }
     }
 
     /// Whether every balancer is seen to send nothing to `node`. The own nginx of a silent server counts as gone with it.
-    pub fn is_cut_off(&self, now: Instant, fleet: &Fleet, name: &GroupName, node: NodeId) -> bool {
-        let has_own = fleet.groups().get(name).is_some_and(|it| it.behind().is_some());
-        self.traffic(now, fleet, name, node).is_some_and(TrafficUpdate::is_cut_off)
-            || has_own && self.fresh(now, fleet, node).is_none()
+    pub fn is_cut_off(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        node: NodeId,
+    ) -> bool {
+        let has_local_nginx =
+            cluster.groups().get(name).is_some_and(|it| it.external_balancer().is_some());
+        self.traffic(now, cluster, name, node).is_some_and(TrafficUpdate::is_cut_off)
+            || has_local_nginx && self.fresh_report(now, cluster, node).is_none()
     }
 
     /// Whether a person has set `node` to maintenance in a balancer. No release changes that.
-    pub fn is_held_out(&self, now: Instant, fleet: &Fleet, name: &GroupName, node: NodeId) -> bool {
-        let Some(called) = server_name(fleet, name, node, self.active_slot(name, node)) else {
+    pub fn is_disabled_in_balancer(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        node: NodeId,
+    ) -> bool {
+        let Some(entry_name) = server_name(cluster, name, node, self.active_slot(name, node))
+        else {
             return false;
         };
-        self.readings_on(now, fleet, name, node).any(|(_, servers)| {
-            servers.get(&called).is_some_and(|it| it.state.starts_with("MAINT"))
+        self.server_lists_for(now, cluster, name, node).any(|(_, servers)| {
+            servers.get(&entry_name).is_some_and(|it| it.state.starts_with("MAINT"))
         })
     }
 
     /// Names a balancer that sends nothing to `node`, and the state that it reports.
-    pub fn refusal(
+    pub fn describe_exclusion(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
     ) -> Option<String> {
-        let called = &server_name(fleet, name, node, self.active_slot(name, node))?;
-        self.readings_on(now, fleet, name, node).find_map(|(lb, servers)| {
-            match servers.get(called) {
+        let entry_name = &server_name(cluster, name, node, self.active_slot(name, node))?;
+        self.server_lists_for(now, cluster, name, node).find_map(|(lb, servers)| {
+            match servers.get(entry_name) {
                 Some(server) if server.sends => None,
-                Some(server) => Some(format!("{lb}'s balancer has {called} in {}", server.state)),
-                None => Some(format!("{lb}'s balancer has no server {called}")),
+                Some(server) => {
+                    Some(format!("{lb}'s balancer has {entry_name} in {}", server.state))
+                }
+                None => Some(format!("{lb}'s balancer has no server {entry_name}")),
             }
         })
     }
 
     /// Names a balancer that could not follow an update of `node`, and the remedy.
-    pub fn balancer_obstacle(
+    pub fn balancer_blocker(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
     ) -> Option<String> {
-        if let Some(why) = self
-            .own_nginx_unread(now, fleet, name, node)
-            .filter(|_| !self.passed_over(now, fleet, name).contains(&node))
+        if let Some(reason) = self
+            .local_nginx_problem(now, cluster, name, node)
+            .filter(|_| !self.ignored_watchers(now, cluster, name).contains(&node))
         {
-            return Some(why);
+            return Some(reason);
         }
-        if let Some(why) = self.former_port(now, fleet, name, node) {
-            return Some(why);
+        if let Some(reason) = self.stale_port_blocker(now, cluster, name, node) {
+            return Some(reason);
         }
-        let ports = ports(fleet, name, node);
+        let ports = ports(cluster, name, node);
         let apply = |lb| {
             format!(
                 "on {lb}: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or baton lb nginx -g {name} --apply"
             )
         };
-        let definition = fleet.groups().get(name).and_then(|it| it.settings.definition.as_ref());
-        let is_defined = definition
-            .is_some_and(|it| !it.balancers.is_empty() && it.layout.second_port.is_some());
-        ports.balanced().find_map(|slot| {
-            let called = server_name(fleet, name, node, slot)?;
-            self.readings_on(now, fleet, name, node).find_map(|(lb, servers)| match servers.get(&called) {
+        let definition = cluster.groups().get(name).and_then(|it| it.settings.definition.as_ref());
+        let is_defined = definition.is_some_and(|defined| {
+            !defined.balancers.is_empty() && defined.layout.second_port.is_some()
+        });
+        ports.balanced_slots().find_map(|slot| {
+            let entry_name = server_name(cluster, name, node, slot)?;
+            self.server_lists_for(now, cluster, name, node).find_map(|(lb, servers)| match servers.get(&entry_name) {
                 None if is_defined && slot == Slot::Second => Some(format!(
-                    "{lb}'s balancer does not have {called} yet. Its node adds a new second port within seconds; if not, on {lb}: baton doctor"
+                    "{lb}'s balancer does not have {entry_name} yet. Its node adds a new second port within seconds; if not, on {lb}: baton doctor"
                 )),
-                None => Some(format!("{lb}'s balancer has no server {called}; to add it, {}", apply(lb))),
-                Some(_) if !ports.has_second() => None,
+                None => Some(format!("{lb}'s balancer has no server {entry_name}; to add it, {}", apply(lb))),
+                Some(_) if !ports.has_second_port() => None,
                 // A shift to the other slot would end the maintenance that a person has ordered.
                 Some(server) if server.state.starts_with("MAINT") => {
-                    Some(format!("{lb}'s balancer has {called} in {}: set it ready there", server.state))
+                    Some(format!("{lb}'s balancer has {entry_name} in {}: set it ready there", server.state))
                 }
                 // The balancer would send to a new instance as soon as it listens.
-                Some(server) if server.agent != AgentLink::Works => Some(format!(
-                    "{lb}'s balancer does not reach the agent-check of {called}{}; to find the cause, on {lb}: baton doctor",
-                    server.at()
+                Some(server) if server.agent != AgentCheckState::Works => Some(format!(
+                    "{lb}'s balancer does not reach the agent-check of {entry_name}{}; to find the cause, on {lb}: baton doctor",
+                    server.address_suffix()
                 )),
                 Some(_) => None,
             })
@@ -176,22 +201,22 @@ impl Evidence {
     }
 
     /// Names a balancer that has a slot of `node` at a port which the slot has given up.
-    pub fn former_port(
+    pub fn stale_port_blocker(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
     ) -> Option<String> {
-        let former = Some(&fleet.groups().get(name)?.settings.edits.former_ports)
+        let former = Some(&cluster.groups().get(name)?.settings.edits.former_ports)
             .filter(|all| !all.is_empty())?;
-        let ports = ports(fleet, name, node);
-        ports.balanced().find_map(|slot| {
-            let called = server_name(fleet, name, node, slot)?;
-            self.readings_on(now, fleet, name, node).find_map(|(lb, servers)| {
-                let port = servers.get(&called)?.address?.port();
-                (former.contains(&port) && ports.of(slot) != Some(port)).then(|| {
-                    format!("{lb}'s balancer still has {called} at port {port}. Its node follows within seconds; if not: baton doctor")
+        let ports = ports(cluster, name, node);
+        ports.balanced_slots().find_map(|slot| {
+            let entry_name = server_name(cluster, name, node, slot)?;
+            self.server_lists_for(now, cluster, name, node).find_map(|(lb, servers)| {
+                let port = servers.get(&entry_name)?.address?.port();
+                (former.contains(&port) && ports.for_slot(slot) != Some(port)).then(|| {
+                    format!("{lb}'s balancer still has {entry_name} at port {port}. Its node follows within seconds; if not: baton doctor")
                 })
             })
         })
@@ -201,73 +226,74 @@ impl Evidence {
     pub fn unreachable_spare(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
     ) -> Option<String> {
         let slot = self.active_slot(name, node).other();
-        let called = server_name(fleet, name, node, slot)?;
-        let (lb, server) = self
-            .readings_on(now, fleet, name, node)
-            .find_map(|(lb, it)| Some((lb, it.get(&called).filter(|it| it.fails_check)?)))?;
-        let port = ports(fleet, name, node).of(slot).unwrap_or_default();
+        let entry_name = server_name(cluster, name, node, slot)?;
+        let (lb, server) =
+            self.server_lists_for(now, cluster, name, node).find_map(|(lb, servers)| {
+                Some((lb, servers.get(&entry_name).filter(|entry| entry.fails_check)?))
+            })?;
+        let port = ports(cluster, name, node).for_slot(slot).unwrap_or_default();
         Some(format!(
-            "the health check of {lb}'s balancer fails on {called}{}: open its port {port} to {lb}",
-            server.at()
+            "the health check of {lb}'s balancer fails on {entry_name}{}: open its port {port} to {lb}",
+            server.address_suffix()
         ))
     }
 
-    /// Like [`Self::readings`], for the balancers that have to send to `node`.
-    pub(super) fn readings_on<'a>(
+    /// Like [`Self::server_lists`], for the balancers that have to send to `node`.
+    pub(super) fn server_lists_for<'a>(
         &'a self,
         now: Instant,
-        fleet: &'a Fleet,
+        cluster: &'a ClusterState,
         name: &'a GroupName,
         node: NodeId,
-    ) -> impl Iterator<Item = (&'a NodeName, &'a BTreeMap<ServerName, Server>)> {
+    ) -> impl Iterator<Item = (&'a NodeName, &'a BTreeMap<ServerName, BackendServer>)> {
         let watchers =
-            fleet.groups().get(name).into_iter().flat_map(move |it| it.watchers_of(node));
-        watchers.filter_map(move |watcher| self.reading(now, fleet, name, watcher))
+            cluster.groups().get(name).into_iter().flat_map(move |it| it.watchers_of(node));
+        watchers.filter_map(move |watcher| self.server_list(now, cluster, name, watcher))
     }
 
     /// Returns the servers in each freshly read balancer of a group, with the name of the node that reads it.
-    pub(super) fn readings<'a>(
+    pub(super) fn server_lists<'a>(
         &'a self,
         now: Instant,
-        fleet: &'a Fleet,
+        cluster: &'a ClusterState,
         name: &'a GroupName,
-    ) -> impl Iterator<Item = (&'a NodeName, &'a BTreeMap<ServerName, Server>)> {
-        let watchers = fleet.groups().get(name).into_iter().flat_map(|group| &group.watchers);
-        watchers.filter_map(move |watcher| self.reading(now, fleet, name, *watcher))
+    ) -> impl Iterator<Item = (&'a NodeName, &'a BTreeMap<ServerName, BackendServer>)> {
+        let watchers = cluster.groups().get(name).into_iter().flat_map(|group| &group.watchers);
+        watchers.filter_map(move |watcher| self.server_list(now, cluster, name, *watcher))
     }
 
-    pub(super) fn reading<'a>(
+    pub(super) fn server_list<'a>(
         &'a self,
         now: Instant,
-        fleet: &'a Fleet,
+        cluster: &'a ClusterState,
         name: &GroupName,
         watcher: NodeId,
-    ) -> Option<(&'a NodeName, &'a BTreeMap<ServerName, Server>)> {
-        let reading = self.fresh(now, fleet, watcher)?.balancers.get(name)?;
+    ) -> Option<(&'a NodeName, &'a BTreeMap<ServerName, BackendServer>)> {
+        let reading = self.fresh_report(now, cluster, watcher)?.balancers.get(name)?;
         let BalancerStatus::Seen(servers) = &reading.status else { return None };
-        Some((&fleet.members().get(&watcher)?.name, servers))
+        Some((&cluster.members().get(&watcher)?.name, servers))
     }
 }
 
-pub(super) fn ports(fleet: &Fleet, name: &GroupName, node: NodeId) -> Ports {
-    let member = fleet.groups().get(name).and_then(|group| group.members.get(&node));
+pub(super) fn ports(cluster: &ClusterState, name: &GroupName, node: NodeId) -> Ports {
+    let member = cluster.groups().get(name).and_then(|group| group.members.get(&node));
     member.map(|member| member.ports).unwrap_or_default()
 }
 
 /// Returns the name under which the balancers of a group reach a slot of `node`.
 pub(super) fn server_name(
-    fleet: &Fleet,
+    cluster: &ClusterState,
     name: &GroupName,
     node: NodeId,
     slot: Slot,
 ) -> Option<ServerName> {
-    let slot = if ports(fleet, name, node).has_second() { slot } else { Slot::First };
-    Some(slot.of(&fleet.members().get(&node)?.name))
+    let slot = if ports(cluster, name, node).has_second_port() { slot } else { Slot::First };
+    Some(slot.with_name(&cluster.members().get(&node)?.name))
 }
 
 #[cfg(test)]
@@ -276,121 +302,129 @@ mod tests {
 
     use super::*;
     use crate::agent::balancer::BalancerReading;
-    use crate::agent::report::{Report, ServiceReport};
-    use crate::fleet::command::Command;
-    use crate::fleet::tests::{Mesh, node};
+    use crate::agent::report::{HealthReport, ServiceReport};
+    use crate::cluster::command::ClusterCommand;
+    use crate::cluster::tests::{TestCluster, node};
     use baton_base::id::{Incarnation, Term};
 
     /// Three nodes of a group; the third reads the balancer.
-    struct Table {
-        mesh: Mesh,
-        evidence: Evidence,
+    struct Fixture {
+        mesh: TestCluster,
+        evidence: HealthReports,
         now: Instant,
     }
 
-    impl Table {
+    impl Fixture {
         fn new() -> Self {
-            let mut mesh = Mesh::new(3, "1");
+            let mut mesh = TestCluster::new(3, "1");
             let (group, incarnation) = (mesh.group.clone(), Incarnation(1));
-            mesh.ok(3, Command::WatchBalancer { group, on: true, incarnation });
-            Self { mesh, evidence: Evidence::new(Term(1)), now: Instant::ZERO }
+            mesh.submit_ok(3, ClusterCommand::WatchBalancer { group, on: true, incarnation });
+            Self { mesh, evidence: HealthReports::new(Term(1)), now: Instant::ZERO }
         }
 
-        fn receive(&mut self, number: u8, condition: Condition, status: Option<BalancerStatus>) {
-            let round = self.evidence.ask(self.now);
+        fn receive(
+            &mut self,
+            number: u8,
+            condition: ServiceCondition,
+            status: Option<BalancerStatus>,
+        ) {
+            let round = self.evidence.start_round(self.now);
             let name = self.mesh.group.clone();
             let reading = status.map(|status| (name.clone(), BalancerReading { round, status }));
-            let report = Report {
+            let report = HealthReport {
                 round,
                 incarnation: Incarnation(1),
                 services: [(name, ServiceReport::new(None, condition))].into(),
                 balancers: reading.into_iter().collect(),
-                ..Report::default()
+                ..HealthReport::default()
             };
-            self.evidence.take(self.now, node(number), report);
+            self.evidence.record(self.now, node(number), report);
         }
 
-        fn all_are_available(&mut self, status: BalancerStatus) {
-            self.receive(1, Condition::Available, None);
-            self.receive(2, Condition::Available, None);
-            self.receive(3, Condition::Available, Some(status));
+        fn report_all_available(&mut self, status: BalancerStatus) {
+            self.receive(1, ServiceCondition::Available, None);
+            self.receive(2, ServiceCondition::Available, None);
+            self.receive(3, ServiceCondition::Available, Some(status));
         }
 
-        fn out(&self) -> BTreeSet<NodeId> {
-            let (name, fleet) = (&self.mesh.group, &self.mesh.fleet);
-            self.evidence.unavailable(self.now, fleet, name, &fleet.groups()[name])
+        fn unavailable(&self) -> BTreeSet<NodeId> {
+            let (name, cluster) = (&self.mesh.group, &self.mesh.cluster);
+            self.evidence.unavailable(self.now, cluster, name, &cluster.groups()[name])
         }
 
         fn serves_nobody(&self, number: u8) -> bool {
             let name = &self.mesh.group;
-            self.evidence.serves_nobody(self.now, &self.mesh.fleet, name, node(number))
+            self.evidence.serves_nobody(self.now, &self.mesh.cluster, name, node(number))
         }
 
-        fn refusal(&self, number: u8) -> Option<String> {
+        fn describe_exclusion(&self, number: u8) -> Option<String> {
             let name = &self.mesh.group;
-            self.evidence.refusal(self.now, &self.mesh.fleet, name, node(number))
+            self.evidence.describe_exclusion(self.now, &self.mesh.cluster, name, node(number))
         }
 
-        fn blindness(&self) -> Option<String> {
-            let (name, fleet) = (&self.mesh.group, &self.mesh.fleet);
-            self.evidence.blindness(self.now, fleet, name, &fleet.groups()[name])
+        fn read_problem(&self) -> Option<String> {
+            let (name, cluster) = (&self.mesh.group, &self.mesh.cluster);
+            self.evidence.read_problem(self.now, cluster, name, &cluster.groups()[name])
         }
     }
 
-    fn seen(states: &[(&str, &str)]) -> BalancerStatus {
-        let server =
-            |state: &str| Server { sends: state == "UP", state: state.to_owned(), ..Server::up() };
+    fn balancer_with(states: &[(&str, &str)]) -> BalancerStatus {
+        let server = |state: &str| BackendServer {
+            sends: state == "UP",
+            state: state.to_owned(),
+            ..BackendServer::up()
+        };
         let named = states.iter().map(|(name, state)| (name.parse().unwrap(), server(state)));
         BalancerStatus::Seen(named.collect())
     }
 
     #[test]
-    fn who_is_sent_nothing_is_unavailable_whatever_its_own_probe_says() {
-        let mut table = Table::new();
-        table.all_are_available(seen(&[("n1", "UP"), ("n2", "UP"), ("n3", "UP")]));
-        assert_eq!((table.out(), table.blindness()), (BTreeSet::new(), None));
-        table.all_are_available(seen(&[("n1", "UP"), ("n2", "MAINT")]));
-        assert_eq!(table.out(), [node(2), node(3)].into());
-        assert_eq!(table.refusal(1), None);
-        assert_eq!(table.refusal(2).unwrap(), "n3's balancer has n2 in MAINT");
-        assert_eq!(table.refusal(3).unwrap(), "n3's balancer has no server n3");
+    fn server_without_traffic_is_unavailable_despite_its_probe() {
+        let mut fixture = Fixture::new();
+        fixture.report_all_available(balancer_with(&[("n1", "UP"), ("n2", "UP"), ("n3", "UP")]));
+        assert_eq!((fixture.unavailable(), fixture.read_problem()), (BTreeSet::new(), None));
+        fixture.report_all_available(balancer_with(&[("n1", "UP"), ("n2", "MAINT")]));
+        assert_eq!(fixture.unavailable(), [node(2), node(3)].into());
+        assert_eq!(fixture.describe_exclusion(1), None);
+        assert_eq!(fixture.describe_exclusion(2).unwrap(), "n3's balancer has n2 in MAINT");
+        assert_eq!(fixture.describe_exclusion(3).unwrap(), "n3's balancer has no server n3");
     }
 
     #[test]
-    fn a_watcher_that_sees_nothing_or_is_silent_leaves_nobody_available_and_is_named() {
-        let mut table = Table::new();
-        table.all_are_available(BalancerStatus::Unreadable { reason: "refused".to_owned() });
-        assert_eq!(table.out().len(), 3);
+    fn unreadable_balancer_makes_all_servers_unavailable_and_is_named() {
+        let mut fixture = Fixture::new();
+        fixture.report_all_available(BalancerStatus::Unreadable { reason: "refused".to_owned() });
+        assert_eq!(fixture.unavailable().len(), 3);
         let blind = "n3 cannot read its balancer for web: refused";
-        assert_eq!(table.blindness().as_deref(), Some(blind));
-        table.all_are_available(seen(&[("n1", "UP"), ("n2", "UP"), ("n3", "UP")]));
-        table.now = table.now.after(Duration::from_secs(4));
-        table.receive(1, Condition::Available, None);
-        assert_eq!(table.out().len(), 3);
+        assert_eq!(fixture.read_problem().as_deref(), Some(blind));
+        fixture.report_all_available(balancer_with(&[("n1", "UP"), ("n2", "UP"), ("n3", "UP")]));
+        fixture.now = fixture.now.after(Duration::from_secs(4));
+        fixture.receive(1, ServiceCondition::Available, None);
+        assert_eq!(fixture.unavailable().len(), 3);
         assert!(
-            table
-                .blindness()
+            fixture
+                .read_problem()
                 .unwrap()
                 .starts_with("n3, which watches the balancer of web, is silent")
         );
     }
 
     #[test]
-    fn what_is_not_ready_and_sent_nothing_serves_nobody() {
-        let unready = || Condition::Unready { reason: "503".to_owned() };
-        let dead = || Condition::Dead { reason: "gone".to_owned() };
+    fn unready_server_without_traffic_serves_nobody() {
+        let unready = || ServiceCondition::Unready { reason: "503".to_owned() };
+        let dead = || ServiceCondition::Dead { reason: "gone".to_owned() };
         for (condition, state, expected) in [
             (unready(), "DOWN", true),
             (unready(), "UP", false),
-            (Condition::Settling, "MAINT", false),
-            (Condition::Unseen, "DOWN", false),
-            (Condition::Available, "MAINT", false),
+            (ServiceCondition::Settling, "MAINT", false),
+            (ServiceCondition::Unseen, "DOWN", false),
+            (ServiceCondition::Available, "MAINT", false),
             (dead(), "UP", true),
         ] {
-            let mut table = Table::new();
-            table.all_are_available(seen(&[("n1", state)]));
-            table.receive(1, condition.clone(), None);
-            assert_eq!(table.serves_nobody(1), expected, "{condition:?} {state}");
+            let mut fixture = Fixture::new();
+            fixture.report_all_available(balancer_with(&[("n1", state)]));
+            fixture.receive(1, condition.clone(), None);
+            assert_eq!(fixture.serves_nobody(1), expected, "{condition:?} {state}");
         }
     }
 }

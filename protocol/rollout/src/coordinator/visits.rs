@@ -4,225 +4,250 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::evidence::Evidence;
+use super::health_reports::HealthReports;
 use super::traffic::server_name;
 use super::{Coordinator, Output};
-use crate::agent::balancer::Server;
-use crate::agent::report::{Condition, ServiceReport};
-use crate::agent::visit::{Site, VisitWord};
-use crate::fleet::Fleet;
-use crate::fleet::group::{Group, Standing};
+use crate::agent::balancer::BackendServer;
+use crate::agent::report::{ServiceCondition, ServiceReport};
+use crate::agent::visit::{BalancerSite, VisitMessage};
+use crate::cluster::ClusterState;
+use crate::cluster::group::{Group, MemberState};
 use baton_base::id::{GroupName, NodeId, NodeName, Round};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
 /// Servers that are asked again.
-const WITNESSES_MAX: usize = 3;
+const REFERENCE_SERVERS_MAX: usize = 3;
 
 /// Time for which a balancer must fail to connect to an instance that listens only locally. Its last check may be from before the start.
-const UNREACHED_FOR: Duration = Duration::from_secs(3);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Doubts about the new instances of one group.
 #[derive(Clone, Debug, Default)]
-pub struct Doubts {
+pub struct VisitChecks {
     /// Round in which each server was first seen to fail its visit.
     failing: BTreeMap<NodeId, Round>,
     /// Time since which no balancer can connect to each instance that listens only locally.
     unreached: BTreeMap<NodeId, Instant>,
     /// Failure that all servers which were asked have, too.
-    pub shared: Option<SharedPage>,
+    pub shared: Option<SharedPageFailure>,
     /// Last time at which there was one.
     pub shared_at: Option<Instant>,
     /// Last round in which the servers got their words.
-    told_in: Round,
+    notified_round: Round,
 }
 
 /// Page that fails on a new instance, and on another one.
 #[derive(Clone, Debug)]
-pub struct SharedPage {
+pub struct SharedPageFailure {
     /// Path of the page.
     pub path: String,
     /// Server of the new instance.
     pub holder: NodeId,
     /// Server of the other one.
-    pub witness: NodeId,
+    pub reference: NodeId,
 }
 
-impl Evidence {
+impl HealthReports {
     /// Returns the doubts about a group whose rollout is under way.
-    pub fn doubts(&self, name: &GroupName) -> Option<&Doubts> {
-        self.doubts.get(name)
+    pub fn visit_checks(&self, name: &GroupName) -> Option<&VisitChecks> {
+        self.visit_checks.get(name)
     }
 
     /// Returns the site in front of a group.
-    pub fn site(&self, name: &GroupName, group: &Group) -> Option<Site> {
-        group.watchers.iter().find_map(|it| self.last_report(*it)?.sites.get(name).cloned())
+    pub fn site(&self, name: &GroupName, group: &Group) -> Option<BalancerSite> {
+        group
+            .watchers
+            .iter()
+            .find_map(|watcher| self.last_report(*watcher)?.sites.get(name).cloned())
     }
 
     /// Returns a balancer whose own check fails on the newest instance of `node`, although that is ready.
     fn failed_check<'a>(
         &'a self,
         now: Instant,
-        fleet: &'a Fleet,
+        cluster: &'a ClusterState,
         name: &'a GroupName,
         node: NodeId,
-    ) -> Option<(&'a NodeName, &'a Server)> {
-        let service = self.service(now, fleet, name, node)?;
-        let target = fleet.groups().get(name)?.active().and_then(|it| it.target());
+    ) -> Option<(&'a NodeName, &'a BackendServer)> {
+        let service = self.service(now, cluster, name, node)?;
+        let target = cluster.groups().get(name)?.active().and_then(|it| it.target());
         let next =
             target.filter(|it| service.release != Some(*it)).and_then(|it| service.spare_on(it));
         let (slot, condition) =
             next.map_or((service.slot, &service.condition), |it| (service.slot.other(), it));
-        let called = server_name(fleet, name, node, slot).filter(|_| is_ready(condition))?;
-        self.readings_on(now, fleet, name, node).find_map(|(balancer, servers)| {
-            let fails = |it: &&Server| it.fails_check && !it.state.starts_with("MAINT");
-            Some((balancer, servers.get(&called).filter(fails)?))
+        let display_name =
+            server_name(cluster, name, node, slot).filter(|_| is_ready(condition))?;
+        self.server_lists_for(now, cluster, name, node).find_map(|(balancer, servers)| {
+            let fails =
+                |server: &&BackendServer| server.fails_check && !server.state.starts_with("MAINT");
+            Some((balancer, servers.get(&display_name).filter(fails)?))
         })
     }
 
     /// Names such a balancer, with the remedy.
-    pub fn out_of_reach(
+    pub fn describe_failed_check(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
     ) -> Option<String> {
-        let (balancer, server) = self.failed_check(now, fleet, name, node)?;
-        let (called, address) = (fleet.called(node), server.address.map(|it| format!(" at {it}")));
-        let next = match self.service(now, fleet, name, node)?.visit.local_address {
-            Some(local) if balancer.as_str() != called => format!("It listens on {local} only"),
+        let (balancer, server) = self.failed_check(now, cluster, name, node)?;
+        let (display_name, address) =
+            (cluster.node_name(node), server.address.map(|it| format!(" at {it}")));
+        let next = match self.service(now, cluster, name, node)?.visit.local_address {
+            Some(local) if balancer.as_str() != display_name => {
+                format!("It listens on {local} only")
+            }
             _ if server.has_http_check => format!("Its own health check says: {}", server.state),
             _ => format!(
-                "Open that port to {balancer}, in the firewall of {called} or of its network"
+                "Open that port to {balancer}, in the firewall of {display_name} or of its network"
             ),
         };
         Some(format!(
-            "{called} is ready, but the balancer on {balancer} does not reach it{}. {next}",
+            "{display_name} is ready, but the balancer on {balancer} does not reach it{}. {next}",
             address.unwrap_or_default()
         ))
     }
 
     /// Returns the servers that are asked again: those on the old release, or else updated ones.
-    fn witnesses<'a>(
+    fn reference_servers<'a>(
         &'a self,
         now: Instant,
-        fleet: &'a Fleet,
+        cluster: &'a ClusterState,
         (name, group): (&GroupName, &Group),
     ) -> Vec<(NodeId, &'a ServiceReport)> {
         let release = group.active().map(|it| it.release);
-        let behind = Vec::from_iter(release.into_iter().flat_map(|it| fleet.behind(group, it)));
-        let services =
-            group.counted().filter_map(|it| Some((it, self.service(now, fleet, name, it)?)));
+        let behind =
+            Vec::from_iter(release.into_iter().flat_map(|it| cluster.pending_members(group, it)));
+        let services = group
+            .counted()
+            .filter_map(|node| Some((node, self.service(now, cluster, name, node)?)));
         let (old, updated): (Vec<_>, Vec<_>) = services
             .filter(|(_, it)| is_ready(&it.condition))
             .partition(|(node, _)| behind.binary_search(node).is_ok());
         let chosen = if old.is_empty() { updated } else { old };
-        chosen.into_iter().take(WITNESSES_MAX).collect()
+        chosen.into_iter().take(REFERENCE_SERVERS_MAX).collect()
     }
 }
 
-fn is_ready(condition: &Condition) -> bool {
-    matches!(condition, Condition::Available | Condition::Settling | Condition::AwaitsBalancer)
+fn is_ready(condition: &ServiceCondition) -> bool {
+    matches!(
+        condition,
+        ServiceCondition::Available | ServiceCondition::Settling | ServiceCondition::AwaitsBalancer
+    )
 }
 
 impl Coordinator {
     /// Whether a new member may begin to count: no balancer is seen to fail at connecting to it.
-    pub fn may_enroll(&self, now: Instant, fleet: &Fleet, node: NodeId, name: &GroupName) -> bool {
-        let member = fleet.groups().get(name).and_then(|it| it.members.get(&node));
-        fleet.level() < Level::FIFTH
-            || member.is_none_or(|it| it.standing != Standing::New)
-            || self.evidence.failed_check(now, fleet, name, node).is_none()
+    pub fn may_enroll(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        node: NodeId,
+        name: &GroupName,
+    ) -> bool {
+        let member = cluster.groups().get(name).and_then(|it| it.members.get(&node));
+        cluster.level() < Level::FIFTH
+            || member.is_none_or(|it| it.standing != MemberState::New)
+            || self.reports.failed_check(now, cluster, name, node).is_none()
     }
 
     /// Follows the doubts of all groups, and gives their servers a word in each round, as a message may be lost.
-    pub(super) fn follow_visits(&mut self, now: Instant, fleet: &Fleet) {
-        let mut before = core::mem::take(&mut self.evidence.doubts);
-        for (name, group) in fleet.groups().iter().filter(|_| fleet.level() >= Level::FIFTH) {
-            let mut doubts = before.remove(name).unwrap_or_default();
-            let (evidence, group) = (&self.evidence, (name, group));
-            let words = [
-                doubts.pages(now, fleet, evidence, group),
-                doubts.reach(now, fleet, evidence, group),
+    pub(super) fn update_visit_checks(&mut self, now: Instant, cluster: &ClusterState) {
+        let mut before = core::mem::take(&mut self.reports.visit_checks);
+        for (name, group) in cluster.groups().iter().filter(|_| cluster.level() >= Level::FIFTH) {
+            let mut checks = before.remove(name).unwrap_or_default();
+            let (reports, group) = (&self.reports, (name, group));
+            let messages = [
+                checks.check_pages(now, cluster, reports, group),
+                checks.check_reachability(now, cluster, reports, group),
             ];
-            if core::mem::replace(&mut doubts.told_in, evidence.round()) != evidence.round() {
-                let words = words.into_iter().flatten();
-                self.outputs
-                    .extend(words.map(|(node, word)| Output::Visit(node, name.clone(), word)));
+            if core::mem::replace(&mut checks.notified_round, reports.round()) != reports.round() {
+                let messages = messages.into_iter().flatten();
+                self.outputs.extend(
+                    messages.map(|(node, message)| Output::Visit(node, name.clone(), message)),
+                );
             }
-            self.evidence.doubts.insert(name.clone(), doubts);
+            self.reports.visit_checks.insert(name.clone(), checks);
         }
     }
 }
 
-impl Doubts {
+impl VisitChecks {
     /// Follows the pages that fail under permits, and returns the words about them.
-    fn pages(
+    fn check_pages(
         &mut self,
         now: Instant,
-        fleet: &Fleet,
-        evidence: &Evidence,
+        cluster: &ClusterState,
+        reports: &HealthReports,
         (name, group): (&GroupName, &Group),
-    ) -> Vec<(NodeId, VisitWord)> {
-        let holders = Vec::from_iter(fleet.permits_in(name).filter_map(|permit| {
-            let pages = &evidence.service(now, fleet, name, permit.node)?.visit.doubted;
+    ) -> Vec<(NodeId, VisitMessage)> {
+        let holders = Vec::from_iter(cluster.permits_in(name).filter_map(|permit| {
+            let pages = &reports.service(now, cluster, name, permit.node)?.visit.doubted;
             (!pages.is_empty()).then_some((permit.node, pages))
         }));
         self.failing.retain(|node, _| holders.iter().any(|(it, _)| it == node));
         self.shared = None;
         // A new leader that has not heard the other servers yet would take a holder for alone.
-        if holders.is_empty() || !evidence.has_listened(now) {
+        if holders.is_empty() || !reports.has_waited_for_reports(now) {
             return Vec::new();
         }
-        let witnesses = evidence.witnesses(now, fleet, (name, group));
-        let mut words = Vec::from_iter(witnesses.iter().map(|(it, _)| (*it, VisitWord::LookAgain)));
+        let references = reports.reference_servers(now, cluster, (name, group));
+        let mut messages =
+            Vec::from_iter(references.iter().map(|(it, _)| (*it, VisitMessage::LookAgain)));
         for (holder, pages) in holders {
-            let since = *self.failing.entry(holder).or_insert(evidence.round());
-            let shares = Vec::from_iter(witnesses.iter().map(|(_, it)| {
+            let since = *self.failing.entry(holder).or_insert(reports.round());
+            let shares = Vec::from_iter(references.iter().map(|(_, service)| {
                 let (_, broken) =
-                    it.visit.second_look.as_ref().filter(|(round, _)| *round >= since)?;
-                Some(pages.iter().all(|it| broken.contains(it)))
+                    service.visit.second_look.as_ref().filter(|(round, _)| *round >= since)?;
+                Some(pages.iter().all(|page| broken.contains(page)))
             }));
-            let is_own = shares.contains(&Some(false)) || mutant::active(Mutant::SharedPageBlamed);
-            match witnesses.first().zip(pages.first()).filter(|_| !is_own) {
-                None => words.push((holder, VisitWord::Own)),
+            let fails_only_on_holder =
+                shares.contains(&Some(false)) || mutant::active(Mutant::SharedPageBlamed);
+            match references.first().zip(pages.first()).filter(|_| !fails_only_on_holder) {
+                None => messages.push((holder, VisitMessage::Own)),
                 Some(_) if shares.contains(&None) => {}
-                Some(((witness, _), path)) => {
-                    self.shared =
-                        Some(SharedPage { path: path.clone(), holder, witness: *witness });
+                Some(((reference, _), path)) => {
+                    self.shared = Some(SharedPageFailure {
+                        path: path.clone(),
+                        holder,
+                        reference: *reference,
+                    });
                     self.shared_at = Some(now);
-                    words.push((holder, VisitWord::Shared));
+                    messages.push((holder, VisitMessage::Shared));
                 }
             }
         }
-        words
+        messages
     }
 
     /// Follows the new instances that listen only locally, and returns the words for those that a balancer elsewhere cannot reach.
-    fn reach(
+    fn check_reachability(
         &mut self,
         now: Instant,
-        fleet: &Fleet,
-        evidence: &Evidence,
+        cluster: &ClusterState,
+        reports: &HealthReports,
         (name, group): (&GroupName, &Group),
-    ) -> Vec<(NodeId, VisitWord)> {
-        let (before, mut words) = (core::mem::take(&mut self.unreached), Vec::new());
-        if group.watchers.is_empty() || group.is_going_back() {
-            return words;
+    ) -> Vec<(NodeId, VisitMessage)> {
+        let (before, mut messages) = (core::mem::take(&mut self.unreached), Vec::new());
+        if group.watchers.is_empty() || group.is_rolling_back() {
+            return messages;
         }
-        for (node, report) in evidence.fresh_of(now, fleet, group.members.keys().copied()) {
+        for (node, report) in reports.fresh_reports(now, cluster, group.members.keys().copied()) {
             let is_local =
-                report.and_then(|it| it.services.get(name)?.visit.local_address).is_some();
-            let check = is_local.then(|| evidence.failed_check(now, fleet, name, node)).flatten();
+                report.and_then(|fresh| fresh.services.get(name)?.visit.local_address).is_some();
+            let check = is_local.then(|| reports.failed_check(now, cluster, name, node)).flatten();
             let balancer =
-                check.map(|(it, _)| it.to_string()).filter(|it| *it != fleet.called(node));
+                check.map(|(it, _)| it.to_string()).filter(|it| *it != cluster.node_name(node));
             let Some(balancer) = balancer else { continue };
             let since = *self.unreached.entry(node).or_insert(*before.get(&node).unwrap_or(&now));
-            if now.since(since) >= UNREACHED_FOR {
-                words.push((node, VisitWord::Unreached(balancer)));
+            if now.since(since) >= UNREACHABLE_TIMEOUT {
+                messages.push((node, VisitMessage::Unreached(balancer)));
             }
         }
-        words
+        messages
     }
 }

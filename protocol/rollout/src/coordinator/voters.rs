@@ -3,8 +3,8 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use crate::coordinator::evidence::Evidence;
-use crate::fleet::Fleet;
+use crate::cluster::ClusterState;
+use crate::coordinator::health_reports::HealthReports;
 use baton_base::backoff::Backoff;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{LogIndex, NodeId, VoterId, ZoneName};
@@ -13,22 +13,22 @@ use baton_mesh::consensus::ReplicationProgress;
 use baton_mesh::trust::certificate::MemberRole;
 
 /// How long a voter may be silent before it is replaced: longer than a restart of its host.
-const GONE_AFTER: Duration = Duration::from_secs(30);
+const VOTER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Pauses between replacements.
-const REPLACEMENTS: Backoff = Backoff::new(GONE_AFTER, Duration::from_secs(960));
+const REPLACEMENT_BACKOFF: Backoff = Backoff::new(VOTER_TIMEOUT, Duration::from_secs(960));
 
 /// Log entries that a learner may be behind when it becomes a voter.
-const BEHIND_MAX: u64 = 64;
+const LEARNER_LAG_MAX: u64 = 64;
 
 /// How long a request to remove a voter counts. It is repeated every second until the voter is removed.
-const REMOVAL_FOR: Duration = Duration::from_secs(3);
+const REMOVAL_REQUEST_TTL: Duration = Duration::from_secs(3);
 
 /// Change of the voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VoterStep {
     /// Choose a member to become a voter.
-    Allot(NodeId),
+    Nominate(NodeId),
     /// Start to send the log to that member.
     AddLearner(VoterId, NodeId),
     /// Promote learners and remove others, in one step.
@@ -44,15 +44,15 @@ pub enum VoterStep {
 #[derive(Debug)]
 pub struct VoterManager {
     progress: BTreeMap<VoterId, ReplicationProgress>,
-    heard: BTreeMap<VoterId, Instant>,
+    last_active_at: BTreeMap<VoterId, Instant>,
     /// Members that an operator removes, and when that was last requested.
     leaving: BTreeMap<NodeId, Instant>,
-    replacements: Backoff,
-    not_before: Instant,
+    replacement_backoff: Backoff,
+    next_replacement_at: Instant,
 }
 
 /// Returns how many of these candidates should vote: 1 below 3 candidates, 3 below 7, then 5.
-pub fn wanted(candidates: usize) -> usize {
+pub fn desired_voter_count(candidates: usize) -> usize {
     match candidates {
         0..=2 => 1,
         3..=6 => 3,
@@ -65,19 +65,23 @@ impl VoterManager {
     pub fn new(now: Instant) -> Self {
         Self {
             progress: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            last_active_at: BTreeMap::new(),
             leaving: BTreeMap::new(),
-            replacements: REPLACEMENTS,
-            not_before: now,
+            replacement_backoff: REPLACEMENT_BACKOFF,
+            next_replacement_at: now,
         }
     }
 
     /// Updates the progress of the voters.
-    pub fn progress(&mut self, now: Instant, progress: BTreeMap<VoterId, ReplicationProgress>) {
-        self.heard.retain(|voter, _| progress.contains_key(voter));
-        for (voter, it) in &progress {
-            let heard = self.heard.entry(*voter).or_insert(now);
-            if it.recently_active {
+    pub fn update_progress(
+        &mut self,
+        now: Instant,
+        progress: BTreeMap<VoterId, ReplicationProgress>,
+    ) {
+        self.last_active_at.retain(|voter, _| progress.contains_key(voter));
+        for (voter, replication) in &progress {
+            let heard = self.last_active_at.entry(*voter).or_insert(now);
+            if replication.recently_active {
                 *heard = now;
             }
         }
@@ -89,14 +93,19 @@ impl VoterManager {
     ///
     /// # Errors
     /// The other voters could not agree alone.
-    pub fn unseat(&mut self, now: Instant, fleet: &Fleet, node: NodeId) -> Result<(), String> {
-        let staying = fleet.voters().voters.iter().filter(|(_, voter)| **voter != node);
+    pub fn remove_voter(
+        &mut self,
+        now: Instant,
+        cluster: &ClusterState,
+        node: NodeId,
+    ) -> Result<(), String> {
+        let staying = cluster.voters().voters.iter().filter(|(_, voter)| **voter != node);
         let (here, away): (Vec<_>, Vec<_>) = staying.partition(|(id, _)| self.is_active(**id));
         if here.len() > away.len() {
             self.leaving.insert(node, now);
             return Ok(());
         }
-        let name = |node| fleet.members().get(node).map(|member| member.name.to_string());
+        let name = |node| cluster.members().get(node).map(|member| member.name.to_string());
         let away: Vec<_> = away.into_iter().filter_map(|(_, node)| name(node)).collect();
         Err(format!(
             "the server is a voter, and the others have no majority without it while {away} is away; bring {away} back \
@@ -110,15 +119,20 @@ impl VoterManager {
     }
 
     /// Returns the next change, if one is due. The consensus refuses two at a time.
-    pub fn look(&mut self, now: Instant, fleet: &Fleet, evidence: &Evidence) -> Option<VoterStep> {
-        let voters = fleet.voters();
+    pub fn next_step(
+        &mut self,
+        now: Instant,
+        cluster: &ClusterState,
+        reports: &HealthReports,
+    ) -> Option<VoterStep> {
+        let voters = cluster.voters();
         if voters.is_joint() || self.progress.is_empty() {
             return None;
         }
-        self.leaving.retain(|_, asked| now.since(*asked) <= REMOVAL_FOR);
+        self.leaving.retain(|_, asked| now.since(*asked) <= REMOVAL_REQUEST_TTL);
         let leaves = |(_, node): &(VoterId, NodeId)| self.leaving.contains_key(node);
         if let Some((voter, _)) = voters.all().find(leaves) {
-            let remove = [voter].into_iter().chain(self.one_too_many(fleet, voter)).collect();
+            let remove = [voter].into_iter().chain(self.surplus_voter(cluster, voter)).collect();
             return Some(VoterStep::Replace { promote: Vec::new(), remove });
         }
         let lost_learner = voters.learners.keys().find(|voter| self.is_gone(now, **voter));
@@ -128,22 +142,23 @@ impl VoterManager {
         let gone: Vec<_> =
             voters.voters.keys().copied().filter(|voter| self.is_gone(now, *voter)).collect();
         // A voter that is gone is replaced, even if the remaining members need fewer.
-        let wanted = wanted(self.alive(now, fleet, evidence).count()).max(voters.voters.len());
+        let desired = desired_voter_count(self.candidates(now, cluster, reports).count())
+            .max(voters.voters.len());
         let staying = voters.voters.len() - gone.len();
-        let missing = wanted.saturating_sub(staying);
-        if missing == 0 || (!gone.is_empty() && now < self.not_before) {
+        let missing = desired.saturating_sub(staying);
+        if missing == 0 || (!gone.is_empty() && now < self.next_replacement_at) {
             return None;
         }
-        self.seat_learners(now, fleet, &gone, missing)
-            .or_else(|| self.add_learner(fleet, missing))
-            .or_else(|| self.allot(now, fleet, evidence, missing))
+        self.promote_learners(now, cluster, &gone, missing)
+            .or_else(|| self.add_learner(cluster, missing))
+            .or_else(|| self.nominate(now, cluster, reports, missing))
     }
 
     /// Returns one more voter that must go with `leaving`, if an even number would stay otherwise. Of two voters, the
     /// loss of either ends the quorum. A sole voter is only one machine that must not be lost. A voter that is away goes
     /// first.
-    fn one_too_many(&self, fleet: &Fleet, leaving: VoterId) -> Option<VoterId> {
-        let voters = &fleet.voters().voters;
+    fn surplus_voter(&self, cluster: &ClusterState, leaving: VoterId) -> Option<VoterId> {
+        let voters = &cluster.voters().voters;
         let staying = voters.keys().copied().filter(|voter| *voter != leaving);
         let staying: Vec<_> = staying.collect();
         if staying.is_empty() || !staying.len().is_multiple_of(2) {
@@ -151,26 +166,27 @@ impl VoterManager {
         }
         let leads = |voter: &VoterId| self.progress.get(voter).is_some_and(|it| it.is_leader);
         let followers = staying.into_iter().filter(|voter| !leads(voter));
-        let away = fleet.voters_in_maintenance();
+        let away = cluster.voters_in_maintenance();
         let is_away = |voter: &VoterId| voters.get(voter).is_some_and(|node| away.contains(node));
         followers.min_by_key(|voter| self.is_active(*voter) && !is_away(voter))
     }
 
     fn is_gone(&self, now: Instant, voter: VoterId) -> bool {
-        self.heard.get(&voter).is_some_and(|heard| now.since(*heard) > GONE_AFTER)
+        self.last_active_at.get(&voter).is_some_and(|heard| now.since(*heard) > VOTER_TIMEOUT)
     }
 
     /// Promotes learners that have caught up, once there are enough for an odd number of voters.
-    fn seat_learners(
+    fn promote_learners(
         &mut self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         gone: &[VoterId],
         missing: usize,
     ) -> Option<VoterStep> {
-        let caught_up = fleet.voters().learners.keys().filter(|it| self.has_caught_up(fleet, **it));
+        let caught_up =
+            cluster.voters().learners.keys().filter(|it| self.has_caught_up(cluster, **it));
         let mut promote: Vec<_> = caught_up.copied().take(missing).collect();
-        let staying = fleet.voters().voters.len() - gone.len();
+        let staying = cluster.voters().voters.len() - gone.len();
         if (staying + promote.len()).is_multiple_of(2) {
             promote.pop(); // this learner waits for another one
         }
@@ -178,24 +194,25 @@ impl VoterManager {
             return None;
         }
         if !gone.is_empty() {
-            self.not_before = now.after(self.replacements.fail());
+            self.next_replacement_at = now.after(self.replacement_backoff.fail());
         }
         Some(VoterStep::Replace { promote, remove: gone.to_vec() })
     }
 
-    fn has_caught_up(&self, fleet: &Fleet, voter: VoterId) -> bool {
-        self.progress.get(&voter).is_some_and(|it| {
-            it.recently_active && LogIndex(it.matched.0 + BEHIND_MAX) >= fleet.applied()
+    fn has_caught_up(&self, cluster: &ClusterState, voter: VoterId) -> bool {
+        self.progress.get(&voter).is_some_and(|progress| {
+            progress.recently_active
+                && LogIndex(progress.matched.0 + LEARNER_LAG_MAX) >= cluster.applied()
         })
     }
 
     /// Starts to send the log to a member that was chosen.
-    fn add_learner(&self, fleet: &Fleet, missing: usize) -> Option<VoterStep> {
-        let voters = fleet.voters();
+    fn add_learner(&self, cluster: &ClusterState, missing: usize) -> Option<VoterStep> {
+        let voters = cluster.voters();
         if voters.learners.len() >= missing {
             return None;
         }
-        let allotted = fleet.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
+        let allotted = cluster.members().iter().filter_map(|(node, it)| Some((it.voter?, *node)));
         let stays = |node: &NodeId| !self.leaving.contains_key(node);
         let mut fresh =
             allotted.filter(|(voter, node)| voters.node(*voter).is_none() && stays(node));
@@ -203,68 +220,68 @@ impl VoterManager {
     }
 
     /// Chooses one more member, from a zone with the fewest voters, and a witness before others.
-    fn allot(
+    fn nominate(
         &self,
         now: Instant,
-        fleet: &Fleet,
-        evidence: &Evidence,
+        cluster: &ClusterState,
+        reports: &HealthReports,
         missing: usize,
     ) -> Option<VoterStep> {
-        let voters = fleet.voters();
+        let voters = cluster.voters();
         if voters.learners.len() >= missing {
             return None;
         }
         let mut in_zone: BTreeMap<Option<&ZoneName>, usize> = BTreeMap::new();
-        let zone = |node: &NodeId| fleet.members().get(node).and_then(|it| it.zone.as_ref());
+        let zone = |node: &NodeId| cluster.members().get(node).and_then(|it| it.zone.as_ref());
         for node in voters.voters.values().chain(voters.learners.values()) {
             *in_zone.entry(zone(node)).or_default() += 1;
         }
         let taken = voters.voters.values().chain(voters.learners.values()).collect_set();
         let in_maintenance =
-            |node: &NodeId| fleet.permit_of(*node).is_some_and(|it| it.maintenance().is_some());
-        let free = self.alive(now, fleet, evidence);
+            |node: &NodeId| cluster.permit_of(*node).is_some_and(|it| it.maintenance().is_some());
+        let free = self.candidates(now, cluster, reports);
         let free = free.filter(|node| !taken.contains(node) && !in_maintenance(node));
         let rank = |node: &NodeId| {
             let witness =
-                fleet.members().get(node).is_some_and(|it| it.role == MemberRole::Witness);
+                cluster.members().get(node).is_some_and(|it| it.role == MemberRole::Witness);
             (in_zone.get(&zone(node)).copied().unwrap_or_default(), !witness, *node)
         };
-        free.min_by_key(rank).map(VoterStep::Allot)
+        free.min_by_key(rank).map(VoterStep::Nominate)
     }
 
     /// Returns members that can vote: their reports are fresh, and no operator removes them.
-    fn alive<'a>(
+    fn candidates<'a>(
         &'a self,
         now: Instant,
-        fleet: &'a Fleet,
-        evidence: &'a Evidence,
+        cluster: &'a ClusterState,
+        reports: &'a HealthReports,
     ) -> impl Iterator<Item = NodeId> + 'a {
-        let members = fleet.members().keys().copied();
+        let members = cluster.members().keys().copied();
         let stays =
-            members.filter(|node| !self.leaving.contains_key(node) && !fleet.has_left(*node));
-        stays.filter(move |node| evidence.fresh(now, fleet, *node).is_some())
+            members.filter(|node| !self.leaving.contains_key(node) && !cluster.has_left(*node));
+        stays.filter(move |node| reports.fresh_report(now, cluster, *node).is_some())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fleet::command::Command;
-    use crate::fleet::tests::{Mesh, node};
+    use crate::cluster::command::ClusterCommand;
+    use crate::cluster::tests::{TestCluster, node};
     use baton_base::id::Term;
     use baton_mesh::consensus::{CommittedEntry, VoterSet};
 
-    fn manager_with(active: &[u8]) -> (Mesh, VoterManager) {
+    fn manager_with(active: &[u8]) -> (TestCluster, VoterManager) {
         manager_of(3, active)
     }
 
     /// Creates `count` voters, of which those in `active` were heard just now.
-    fn manager_of(count: u8, active: &[u8]) -> (Mesh, VoterManager) {
-        let mut mesh = Mesh::new(count, "1");
+    fn manager_of(count: u8, active: &[u8]) -> (TestCluster, VoterManager) {
+        let mut mesh = TestCluster::new(count, "1");
         let voters = (1..=count).map(|number| (VoterId(number.into()), node(number))).collect();
         let seated = CommittedEntry::Voters(VoterSet { voters, ..VoterSet::default() });
-        mesh.fleet.apply(mesh.fleet.applied().next(), &seated);
-        let matched = mesh.fleet.applied();
+        mesh.cluster.apply(mesh.cluster.applied().next(), &seated);
+        let matched = mesh.cluster.applied();
         let progress = |number: u8| ReplicationProgress {
             matched,
             recently_active: active.contains(&number),
@@ -272,25 +289,25 @@ mod tests {
         };
         let mut voters = VoterManager::new(Instant::ZERO);
         let all = (1..=count).map(|number| (VoterId(number.into()), progress(number)));
-        voters.progress(Instant::ZERO, all.collect());
+        voters.update_progress(Instant::ZERO, all.collect());
         (mesh, voters)
     }
 
     /// Two servers and a witness, and one of the servers is dead.
     #[test]
-    fn a_dead_voter_that_is_removed_leaves_a_sole_one_and_not_two() {
+    fn removing_a_dead_voter_of_three_leaves_one_voter() {
         let (mut mesh, mut voters) = manager_with(&[1, 3]);
-        let remove = Command::Remove { node: node(2), person: String::new() };
-        assert!(mesh.say(1, remove.clone()).outcome.is_err(), "it would be cut off as a voter");
-        voters.unseat(Instant::ZERO, &mesh.fleet, node(2)).unwrap();
-        let step = voters.look(Instant::ZERO, &mesh.fleet, &Evidence::new(Term(1)));
+        let remove = ClusterCommand::Remove { node: node(2), person: String::new() };
+        assert!(mesh.submit(1, remove.clone()).outcome.is_err(), "it would be cut off as a voter");
+        voters.remove_voter(Instant::ZERO, &mesh.cluster, node(2)).unwrap();
+        let step = voters.next_step(Instant::ZERO, &mesh.cluster, &HealthReports::new(Term(1)));
         let both = vec![VoterId(2), VoterId(3)];
         let expected = VoterStep::Replace { promote: Vec::new(), remove: both };
         assert_eq!(step, Some(expected));
         let voters = [(VoterId(1), node(1))].into();
         let seated = CommittedEntry::Voters(VoterSet { voters, ..VoterSet::default() });
-        mesh.fleet.apply(mesh.fleet.applied().next(), &seated);
-        mesh.ok(1, remove);
+        mesh.cluster.apply(mesh.cluster.applied().next(), &seated);
+        mesh.submit_ok(1, remove);
     }
 
     #[test]
@@ -298,17 +315,20 @@ mod tests {
         let (mut mesh, mut voters) = manager_of(5, &[1, 2, 3, 4, 5]);
         mesh.request_maintenance(4, 1).unwrap();
         mesh.grant_maintenance(4, &[], &[]).unwrap();
-        voters.unseat(Instant::ZERO, &mesh.fleet, node(5)).unwrap();
-        let step = voters.look(Instant::ZERO, &mesh.fleet, &Evidence::new(Term(1)));
+        voters.remove_voter(Instant::ZERO, &mesh.cluster, node(5)).unwrap();
+        let step = voters.next_step(Instant::ZERO, &mesh.cluster, &HealthReports::new(Term(1)));
         let remove = vec![VoterId(5), VoterId(4)];
         assert_eq!(step, Some(VoterStep::Replace { promote: Vec::new(), remove }));
     }
 
     #[test]
-    fn a_voter_that_the_others_need_to_agree_is_not_removed() {
+    fn voter_needed_for_the_quorum_is_not_removed() {
         let (mesh, mut voters) = manager_with(&[1, 3]);
-        let refused = voters.unseat(Instant::ZERO, &mesh.fleet, node(3)).unwrap_err();
+        let refused = voters.remove_voter(Instant::ZERO, &mesh.cluster, node(3)).unwrap_err();
         assert!(refused.contains("while n2 is away"), "{refused}");
-        assert_eq!(voters.look(Instant::ZERO, &mesh.fleet, &Evidence::new(Term(1))), None);
+        assert_eq!(
+            voters.next_step(Instant::ZERO, &mesh.cluster, &HealthReports::new(Term(1))),
+            None
+        );
     }
 }

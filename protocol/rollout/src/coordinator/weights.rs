@@ -1,26 +1,26 @@
 //! Weights in the load balancers of a group: whether they can give a release a share of the users, and whether they do.
 
-use crate::agent::balancer::{AgentLink, OF_NGINX, Server, Weighting};
-use crate::coordinator::evidence::Evidence;
+use crate::agent::balancer::{AgentCheckState, BackendServer, NGINX_ALGORITHM_PREFIX, Weighting};
+use crate::cluster::ClusterState;
+use crate::cluster::canary::Weight;
+use crate::cluster::group::Group;
+use crate::coordinator::health_reports::HealthReports;
 use crate::coordinator::traffic::server_name;
-use crate::fleet::Fleet;
-use crate::fleet::canary::Weight;
-use crate::fleet::group::Group;
 use crate::slot::{ServerName, Slot};
 use baton_base::id::{GroupName, NodeId, NodeName};
 use baton_base::time::Instant;
 
-impl Evidence {
+impl HealthReports {
     /// Returns why a new release cannot get the shares of the users in the group's policy, with the remedy.
-    pub fn share_obstacle(
+    pub fn traffic_share_blocker(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         name: &GroupName,
         group: &Group,
     ) -> Option<String> {
         group.share_of_users(0)?;
-        let obstacle = if let Some(share) = group.impossible_share() {
+        let blocker = if let Some(share) = group.impossible_share() {
             format!(
                 "{share} % of the users need all servers of {name}: add a server, or choose smaller --stages"
             )
@@ -30,36 +30,40 @@ impl Evidence {
                  run: baton lb haproxy -g {name} --apply /etc/haproxy/haproxy.cfg, or: baton lb nginx -g {name} --apply"
             )
         } else {
-            let (lb, change) = self.readings(now, fleet, name).find_map(|(lb, servers)| {
-                let names = |node| Slot::BOTH.map(|slot| server_name(fleet, name, node, slot));
-                let mut names = group.counted().flat_map(names).flatten();
-                Some((lb, names.find_map(|it| needed_change(&it, servers.get(&it)?))?))
-            })?;
+            let (lb, change) =
+                self.server_lists(now, cluster, name).find_map(|(lb, servers)| {
+                    let names =
+                        |node| Slot::BOTH.map(|slot| server_name(cluster, name, node, slot));
+                    let mut names = group.counted().flat_map(names).flatten();
+                    Some((lb, names.find_map(|it| needed_change(&it, servers.get(&it)?))?))
+                })?;
             format!(
                 "the balancer on {lb} cannot send a share of the users to a canary of {name}. In its configuration, {change}, \
                  and reload it"
             )
         };
         Some(format!(
-            "{obstacle}. To give all servers their full weight instead: baton group set {name} --strategy rolling"
+            "{blocker}. To give all servers their full weight instead: baton group set {name} --strategy rolling"
         ))
     }
 
     /// Names a balancer that does not send to `node` with this weight.
-    pub(super) fn other_weight(
+    pub(super) fn weight_mismatch(
         &self,
         now: Instant,
-        fleet: &Fleet,
+        cluster: &ClusterState,
         name: &GroupName,
         node: NodeId,
         weight: Weight,
     ) -> Option<String> {
-        let called = &server_name(fleet, name, node, self.active_slot(name, node))?;
-        let is_right = |it: &Server| it.sends && it.weighting == Weighting::Exact(weight);
-        let mut readings = self.readings_on(now, fleet, name, node);
-        let (lb, _) = readings.find(|(_, servers)| !servers.get(called).is_some_and(is_right))?;
+        let entry_name = &server_name(cluster, name, node, self.active_slot(name, node))?;
+        let is_right =
+            |server: &BackendServer| server.sends && server.weighting == Weighting::Exact(weight);
+        let mut readings = self.server_lists_for(now, cluster, name, node);
+        let (lb, _) =
+            readings.find(|(_, servers)| !servers.get(entry_name).is_some_and(is_right))?;
         Some(format!(
-            "{lb}'s balancer does not send to the canary {called} with the weight {weight}. To find the cause, on {lb}: \
+            "{lb}'s balancer does not send to the canary {entry_name} with the weight {weight}. To find the cause, on {lb}: \
              baton doctor"
         ))
     }
@@ -68,30 +72,30 @@ impl Evidence {
     pub fn sticky_balancer<'a>(
         &'a self,
         now: Instant,
-        fleet: &'a Fleet,
+        cluster: &'a ClusterState,
         name: &'a GroupName,
     ) -> Option<&'a NodeName> {
-        let mut readings = self.readings(now, fleet, name);
+        let mut readings = self.server_lists(now, cluster, name);
         readings.find(|(_, servers)| servers.values().any(|it| it.sticky)).map(|(lb, _)| lb)
     }
 }
 
 /// Returns the change in the balancer's configuration without which a server cannot get an exact weight.
-fn needed_change(name: &ServerName, server: &Server) -> Option<String> {
+fn needed_change(name: &ServerName, server: &BackendServer) -> Option<String> {
     match (&server.weighting, server.agent) {
         (Weighting::Ignored { algorithm }, _) if algorithm.is_empty() => {
             Some("give the line `stats socket` the option `level operator`, so that baton sees the algorithm".to_owned())
         }
-        (Weighting::Ignored { algorithm }, _) => Some(match algorithm.strip_prefix(OF_NGINX) {
+        (Weighting::Ignored { algorithm }, _) => Some(match algorithm.strip_prefix(NGINX_ALGORITHM_PREFIX) {
             Some(method) => format!("remove `{method}` from the upstream"),
             None => format!("change `balance {algorithm}` to `balance roundrobin`"),
         }),
         (Weighting::Scaled { configured }, _) => {
             Some(format!("give the line `server {name}` the option `weight 100` (it has {configured})"))
         }
-        (Weighting::Exact(_), AgentLink::Missing) => {
+        (Weighting::Exact(_), AgentCheckState::Missing) => {
             Some(format!("give the line `server {name}` the `agent-check` that baton lb haproxy prints"))
         }
-        (Weighting::Exact(_), AgentLink::Works | AgentLink::Unreachable) => None,
+        (Weighting::Exact(_), AgentCheckState::Works | AgentCheckState::Unreachable) => None,
     }
 }

@@ -2,23 +2,23 @@
 
 use core::time::Duration;
 
-use super::Target;
-use super::target::AGAIN;
-use crate::fleet::command::Direction;
+use super::FollowTarget;
+use super::target::AGAIN_SUFFIX;
+use crate::cluster::command::RolloutDirection;
 use baton_base::id::{ReleaseId, RolloutId, Sequence, Version};
 
 /// Attempt to deploy a target. Drop it if it fails by an obstacle that passes, such as a lack of quorum: the next check then tries
 /// again without a pause.
 #[derive(Debug)]
 pub struct Attempt {
-    pub(super) target: Target,
+    pub(super) target: FollowTarget,
     /// Pause before this attempt, if the last one was refused.
-    pub(super) pause: Option<Duration>,
+    pub(super) backoff: Option<Duration>,
     pub(super) after: RolloutId,
     /// Versions that the group has had on all servers.
     pub(super) completed: Vec<String>,
     /// Whether the follower has seen the source replace what the group runs by the target.
-    pub(super) replaces_present: bool,
+    pub(super) replaces_current: bool,
 }
 
 /// Registered release of the group's service.
@@ -33,21 +33,21 @@ pub struct KnownRelease {
     /// Place of the release among those of its service.
     pub sequence: Sequence,
     /// Whether a build for the group would get other variables than that of this release did.
-    pub has_other_values: bool,
+    pub has_different_variables: bool,
 }
 
 /// Release that an attempt deploys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Supply {
+pub enum ReleaseChoice {
     /// The mesh has the release.
-    Known(ReleaseId, Direction),
+    Known(ReleaseId, RolloutDirection),
     /// The release must be made. It gets this version instead of the usual one, which is taken.
     New(Option<Version>),
 }
 
 /// Result of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum AttemptOutcome {
     /// The rollout has begun, or another follower was faster with a rollout or with the release.
     UnderWay,
     /// The target is refused, for example because its `baton.toml` is wrong or the disk is full.
@@ -61,7 +61,7 @@ pub enum Outcome {
 
 impl Attempt {
     /// Returns the target that is being deployed.
-    pub fn target(&self) -> &Target {
+    pub fn target(&self) -> &FollowTarget {
         &self.target
     }
 
@@ -75,32 +75,37 @@ impl Attempt {
     /// attempt is then no refusal of the target.
     pub fn is_overtaken(
         &self,
-        supply: &Supply,
+        supply: &ReleaseChoice,
         last_rollout: RolloutId,
         releases: &[KnownRelease],
     ) -> bool {
-        last_rollout != self.after || self.supply(releases) != *supply
+        last_rollout != self.after || self.choose_release(releases) != *supply
     }
 
     /// Chooses the release to deploy.
-    pub fn supply(&self, releases: &[KnownRelease]) -> Supply {
+    pub fn choose_release(&self, releases: &[KnownRelease]) -> ReleaseChoice {
         let is_completed = |it: &&KnownRelease| self.completed.contains(&it.version);
         // The build of staging may have its variables in its files. The group then gets a build of its own.
-        let fitting = || releases.iter().filter(|it| !it.has_other_values);
-        let own = || fitting().filter(|it| self.target.is(&it.version, it.commit.as_deref()));
+        let usable = || releases.iter().filter(|it| !it.has_different_variables);
+        let matching = || {
+            usable()
+                .filter(|release| self.target.matches(&release.version, release.commit.as_deref()))
+        };
         // A group returns only to its last few releases. If it has refused that, the target is built again.
-        let earlier = own().filter(is_completed).max_by_key(|it| it.sequence);
-        if let Some(earlier) = earlier.filter(|_| self.pause.is_none()) {
-            return Supply::Known(earlier.id, Direction::Back);
+        let earlier = matching().filter(is_completed).max_by_key(|it| it.sequence);
+        if let Some(earlier) = earlier.filter(|_| self.backoff.is_none()) {
+            return ReleaseChoice::Known(earlier.id, RolloutDirection::Back);
         }
-        let Some(latest) = own().max_by_key(|it| it.sequence) else { return Supply::New(None) };
+        let Some(latest) = matching().max_by_key(|it| it.sequence) else {
+            return ReleaseChoice::New(None);
+        };
         // Two followers that pack two pushes at once may give the later push no higher number, and the group refuses that release.
         // Any other refusal stands: the higher number may be that of a person's hotfix.
         let highest = releases.iter().filter(is_completed).map(|it| it.sequence).max();
-        let again = format!("{}{AGAIN}", latest.version).parse().ok();
-        match again.filter(|_| self.replaces_present && Some(latest.sequence) <= highest) {
-            Some(version) => Supply::New(Some(version)),
-            None => Supply::Known(latest.id, Direction::Once),
+        let again = format!("{}{AGAIN_SUFFIX}", latest.version).parse().ok();
+        match again.filter(|_| self.replaces_current && Some(latest.sequence) <= highest) {
+            Some(version) => ReleaseChoice::New(Some(version)),
+            None => ReleaseChoice::Known(latest.id, RolloutDirection::Once),
         }
     }
 }

@@ -6,11 +6,11 @@ use baton_base::id::{GroupName, RolloutId, Version};
 use baton_release::build;
 
 /// End of the version of a release that had to be made a second time.
-pub(super) const AGAIN: &str = "-again";
+pub(super) const AGAIN_SUFFIX: &str = "-again";
 
 /// Push or release, which is deployed once.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum FollowTarget {
     /// Commit at the end of a branch.
     Push {
         /// Id of the commit.
@@ -29,7 +29,7 @@ pub enum Target {
 
 /// Rollout that a group has had, or still has.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PastRollout {
+pub struct RolloutSummary {
     /// Id of the rollout. Later ones have higher ids.
     pub id: RolloutId,
     /// Version that was rolled out.
@@ -37,14 +37,14 @@ pub struct PastRollout {
     /// Commit of that version, if it is known and no file had changed since.
     pub commit: Option<String>,
     /// State in which the rollout ended, or is now.
-    pub phase: Phase,
+    pub phase: PastPhase,
     /// Reason of that state.
     pub reason: Option<String>,
 }
 
 /// State of a rollout, as far as a follower needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum PastPhase {
     /// The rollout goes on without a person, forward or back.
     UnderWay,
     /// The rollout waits for a person.
@@ -64,18 +64,18 @@ pub enum Phase {
 
 /// Result of a target, for people and for GitHub.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct TargetReport {
     /// Push or release that the result belongs to.
-    pub target: Target,
+    pub target: FollowTarget,
     /// Kind of the result.
-    pub verdict: Verdict,
+    pub verdict: DeploymentStatus,
     /// Result in words.
-    pub why: String,
+    pub description: String,
 }
 
 /// Kind of a result, as GitHub names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DeploymentStatus {
     /// Every server got the target.
     Success,
     /// The target was rolled back.
@@ -84,7 +84,7 @@ pub enum Verdict {
     Error,
 }
 
-impl Target {
+impl FollowTarget {
     /// Returns the commit, to which results are reported.
     pub fn commit(&self) -> &str {
         match self {
@@ -101,69 +101,82 @@ impl Target {
     }
 
     /// Returns whether a release of the mesh was made from this target.
-    pub fn is(&self, version: &str, commit: Option<&str>) -> bool {
+    pub fn matches(&self, version: &str, commit: Option<&str>) -> bool {
         match self {
             Self::Push { commit: this } => commit == Some(this),
             // Two releases may have the same commit, and other assets.
             Self::Release { version: this, .. } => {
-                let plain = |version: &str| version.replace(AGAIN, "");
-                build::number_of(&plain(version), &plain(this.as_str())).is_some()
+                let plain = |version: &str| version.replace(AGAIN_SUFFIX, "");
+                build::build_number(&plain(version), &plain(this.as_str())).is_some()
             }
         }
     }
 
     /// Returns whether all servers of a group run the target. `past` has the group's last rollouts, the latest first.
-    pub(super) fn runs(&self, past: &[PastRollout]) -> bool {
-        lasting(past).is_some_and(|it| it.phase == Phase::Done && it.is_of(self))
+    pub(super) fn is_running(&self, past: &[RolloutSummary]) -> bool {
+        latest_not_rolled_back(past)
+            .is_some_and(|rollout| rollout.phase == PastPhase::Done && rollout.is_for(self))
     }
 
     /// Returns whether the group has run the target, and has gone on from there. A target from which it has gone back may be bad.
-    pub(super) fn was_superseded(&self, past: &[PastRollout]) -> bool {
-        let is_done = |it: &PastRollout| it.phase == Phase::Done;
-        let own = past.iter().position(|it| is_done(it) && it.is_of(self));
-        let Some((later, earlier)) = own.and_then(|at| past.split_at_checked(at)) else {
+    pub(super) fn was_superseded(&self, past: &[RolloutSummary]) -> bool {
+        let is_done = |it: &RolloutSummary| it.phase == PastPhase::Done;
+        let position = past.iter().position(|it| is_done(it) && it.is_for(self));
+        let Some((later, earlier)) = position.and_then(|at| past.split_at_checked(at)) else {
             return false;
         };
-        let next = later.iter().rev().find(|it| it.phase != Phase::RolledBack && !it.is_of(self));
-        next.is_some_and(|next| !earlier.iter().any(|it| is_done(it) && it.version == next.version))
+        let next = later
+            .iter()
+            .rev()
+            .find(|rollout| rollout.phase != PastPhase::RolledBack && !rollout.is_for(self));
+        next.is_some_and(|next| {
+            !earlier.iter().any(|rollout| is_done(rollout) && rollout.version == next.version)
+        })
     }
 
     /// Describes why the group does not run the target, if a person has stopped or replaced it.
-    pub fn withheld(&self, group: &GroupName, past: &[PastRollout]) -> Option<String> {
-        let report = self.result(group, past).filter(|report| report.verdict == Verdict::Error)?;
-        Some(format!("{self} is not deployed again: {}", report.why))
+    pub fn skip_reason(&self, group: &GroupName, past: &[RolloutSummary]) -> Option<String> {
+        let report =
+            self.result(group, past).filter(|report| report.verdict == DeploymentStatus::Error)?;
+        Some(format!("{self} is not deployed again: {}", report.description))
     }
 
     /// Returns the result of the target; `None` if it was not deployed yet. `past` has the last rollouts, the latest first.
-    pub(super) fn result(&self, group: &GroupName, past: &[PastRollout]) -> Option<Report> {
-        let rollout = past.iter().find(|it| it.is_of(self))?;
+    pub(super) fn result(
+        &self,
+        group: &GroupName,
+        past: &[RolloutSummary],
+    ) -> Option<TargetReport> {
+        let rollout = past.iter().find(|it| it.is_for(self))?;
         let (version, reason) = (&rollout.version, rollout.reason.as_deref().unwrap_or_default());
-        let (verdict, why) = match rollout.phase {
-            Phase::Done if self.runs(past) => (Verdict::Success, format!("{group} runs {version}")),
-            Phase::Done => {
-                let other = &lasting(past)?.version;
+        let (verdict, description) = match rollout.phase {
+            PastPhase::Done if self.is_running(past) => {
+                (DeploymentStatus::Success, format!("{group} runs {version}"))
+            }
+            PastPhase::Done => {
+                let other = &latest_not_rolled_back(past)?.version;
                 let text = format!(
                     "{group} has gone on to {other}; to return: baton rollback -g {group} --to {version}"
                 );
-                (Verdict::Error, text)
+                (DeploymentStatus::Error, text)
             }
-            Phase::RolledBack => (Verdict::Failure, format!("rolled back: {reason}")),
-            Phase::Aborted => {
-                (Verdict::Error, format!("stopped by a person {reason}").trim().to_owned())
+            PastPhase::RolledBack => (DeploymentStatus::Failure, format!("rolled back: {reason}")),
+            PastPhase::Aborted => {
+                (DeploymentStatus::Error, format!("stopped by a person {reason}").trim().to_owned())
             }
-            Phase::Failed => (Verdict::Failure, format!("failed: {reason}")),
-            Phase::UnderWay | Phase::Paused { .. } => return None,
+            PastPhase::Failed => (DeploymentStatus::Failure, format!("failed: {reason}")),
+            PastPhase::UnderWay | PastPhase::Paused { .. } => return None,
         };
-        Some(Report { target: self.clone(), verdict, why })
+        Some(TargetReport { target: self.clone(), verdict, description })
     }
 }
 
 /// Returns the latest rollout that was not undone.
-fn lasting(past: &[PastRollout]) -> Option<&PastRollout> {
-    past.iter().find(|it| it.phase != Phase::RolledBack)
+fn latest_not_rolled_back(past: &[RolloutSummary]) -> Option<&RolloutSummary> {
+    past.iter().find(|it| it.phase != PastPhase::RolledBack)
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for FollowTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Push { commit } => write!(f, "commit {commit}"),
@@ -172,13 +185,13 @@ impl fmt::Display for Target {
     }
 }
 
-impl PastRollout {
+impl RolloutSummary {
     /// Returns whether the release of this rollout was made from `target`.
-    pub fn is_of(&self, target: &Target) -> bool {
-        target.is(&self.version, self.commit.as_deref())
+    pub fn is_for(&self, target: &FollowTarget) -> bool {
+        target.matches(&self.version, self.commit.as_deref())
     }
 
     pub(super) fn is_open(&self) -> bool {
-        matches!(self.phase, Phase::UnderWay | Phase::Paused { .. })
+        matches!(self.phase, PastPhase::UnderWay | PastPhase::Paused { .. })
     }
 }

@@ -1,10 +1,10 @@
 //! Tests of a follower's decisions and messages.
 
 use super::*;
-use crate::fleet::command::Direction;
+use crate::cluster::command::RolloutDirection;
 use baton_base::id::{LogIndex, ReleaseId, Sequence};
 
-const IDLE: Step = Step::Wait { reason: None };
+const IDLE: FollowStep = FollowStep::Wait { reason: None };
 
 fn at(seconds: u64) -> Instant {
     Instant::from_micros(seconds * 1_000_000)
@@ -14,30 +14,30 @@ fn follower() -> Follower {
     Follower::new("web".parse().unwrap(), None)
 }
 
-fn push(commit: &str) -> Target {
-    Target::Push { commit: commit.to_owned() }
+fn push(commit: &str) -> FollowTarget {
+    FollowTarget::Push { commit: commit.to_owned() }
 }
 
-fn rollout(commit: &str, phase: Phase) -> PastRollout {
+fn rollout(commit: &str, phase: PastPhase) -> RolloutSummary {
     let (version, commit) = (commit.to_owned(), Some(commit.to_owned()));
-    PastRollout { id: RolloutId(LogIndex(1)), version, commit, phase, reason: None }
+    RolloutSummary { id: RolloutId(LogIndex(1)), version, commit, phase, reason: None }
 }
 
 /// Numbers the rollouts, of which the latest comes first.
-fn facts(latest: &str, past: &[PastRollout]) -> Facts {
+fn facts(latest: &str, past: &[RolloutSummary]) -> FollowFacts {
     let mut past = past.to_vec();
     (1..).zip(past.iter_mut().rev()).for_each(|(id, it)| it.id = RolloutId(LogIndex(id)));
-    Facts { latest: Some(push(latest)), ..Facts::new(past) }
+    FollowFacts { latest: Some(push(latest)), ..FollowFacts::new(past) }
 }
 
-fn done(commits: &str) -> Vec<PastRollout> {
-    commits.split_whitespace().map(|commit| rollout(commit, Phase::Done)).collect()
+fn done(commits: &str) -> Vec<RolloutSummary> {
+    commits.split_whitespace().map(|commit| rollout(commit, PastPhase::Done)).collect()
 }
 
 /// Returns a follower that has reported the result of the commit at the end of its branch.
-fn settled(facts: &Facts) -> Follower {
+fn follower_after_report(facts: &FollowFacts) -> Follower {
     let mut follower = follower();
-    assert!(matches!(follower.next(at(0), facts), Step::Report(_)));
+    assert!(matches!(follower.next(at(0), facts), FollowStep::Report(_)));
     assert_eq!(follower.next(at(0), facts), IDLE);
     follower
 }
@@ -50,107 +50,125 @@ fn known(commit: &str, sequence: u8) -> KnownRelease {
         version,
         commit,
         sequence: Sequence(sequence.into()),
-        has_other_values: false,
+        has_different_variables: false,
     }
 }
 
-fn report(commit: &str, verdict: Verdict, why: &str) -> Report {
-    Report { target: push(commit), verdict, why: why.to_owned() }
+fn report(commit: &str, verdict: DeploymentStatus, description: &str) -> TargetReport {
+    TargetReport { target: push(commit), verdict, description: description.to_owned() }
 }
 
 /// Lets the follower deploy a commit that it must consider due.
-fn attempt(follower: &mut Follower, now: u64, commit: &str, outcome: Outcome) -> Option<Report> {
-    assert_eq!(follower.next(at(now), &facts(commit, &[])), Step::Deploy(push(commit)));
+fn attempt(
+    follower: &mut Follower,
+    now: u64,
+    commit: &str,
+    outcome: AttemptOutcome,
+) -> Option<TargetReport> {
+    assert_eq!(follower.next(at(now), &facts(commit, &[])), FollowStep::Deploy(push(commit)));
     let attempt = follower.begin_attempt(push(commit), &facts(commit, &[]));
     follower.end_attempt(at(now), attempt, outcome)
 }
 
-fn refused(took: u64) -> Outcome {
-    Outcome::Refused { reason: "the disk is full".to_owned(), took: Duration::from_secs(took) }
+fn refused(took: u64) -> AttemptOutcome {
+    AttemptOutcome::Refused {
+        reason: "the disk is full".to_owned(),
+        took: Duration::from_secs(took),
+    }
 }
 
 #[test]
-fn a_push_is_deployed_and_its_result_reported_once_before_the_source_is_read() {
+fn result_of_a_push_is_reported_once_before_the_source_is_read() {
     let mut follower = follower();
-    assert_eq!(follower.next(at(0), &Facts::new(Vec::new())), Step::ReadSource);
-    assert_eq!(attempt(&mut follower, 0, "a", Outcome::UnderWay), None);
+    assert_eq!(follower.next(at(0), &FollowFacts::new(Vec::new())), FollowStep::ReadSource);
+    assert_eq!(attempt(&mut follower, 0, "a", AttemptOutcome::UnderWay), None);
     assert_eq!(follower.latest(), Some(&push("a")));
-    let open = Facts::new(vec![rollout("a", Phase::UnderWay)]);
-    assert_eq!(follower.next(at(2), &open), Step::AwaitRollout { reason: None });
-    let done = Facts::new(vec![rollout("a", Phase::Done)]);
-    let success = report("a", Verdict::Success, "web runs a");
-    assert_eq!(follower.next(at(4), &done), Step::Conclude(Some(success)));
-    assert_eq!(follower.next(at(4), &done), Step::ReadSource);
+    let open = FollowFacts::new(vec![rollout("a", PastPhase::UnderWay)]);
+    assert_eq!(follower.next(at(2), &open), FollowStep::AwaitRollout { reason: None });
+    let done = FollowFacts::new(vec![rollout("a", PastPhase::Done)]);
+    let success = report("a", DeploymentStatus::Success, "web runs a");
+    assert_eq!(follower.next(at(4), &done), FollowStep::Conclude(Some(success)));
+    assert_eq!(follower.next(at(4), &done), FollowStep::ReadSource);
     assert_eq!(follower.next(at(4), &facts("a", &done.past)), IDLE);
-    assert_eq!(follower.next(at(6), &facts("b", &done.past)), Step::Deploy(push("b")));
+    assert_eq!(follower.next(at(6), &facts("b", &done.past)), FollowStep::Deploy(push("b")));
 }
 
 #[test]
 fn a_restarted_follower_reports_a_past_rollout_and_does_not_repeat_it() {
-    let because = |reason: &str, it| PastRollout { reason: Some(reason.to_owned()), ..it };
+    let because = |reason: &str, base| RolloutSummary { reason: Some(reason.to_owned()), ..base };
     let past = [
-        rollout("e", Phase::Done),
-        because("web1 is not ready", rollout("d", Phase::RolledBack)),
-        rollout("c", Phase::Aborted),
-        because("after the task migrate had failed", rollout("b", Phase::Aborted)),
-        rollout("a", Phase::Done),
+        rollout("e", PastPhase::Done),
+        because("web1 is not ready", rollout("d", PastPhase::RolledBack)),
+        rollout("c", PastPhase::Aborted),
+        because("after the task migrate had failed", rollout("b", PastPhase::Aborted)),
+        rollout("a", PastPhase::Done),
     ];
     let before = "web has gone on to e; to return: baton rollback -g web --to a";
-    for (commit, verdict, why) in [
-        ("e", Verdict::Success, "web runs e"),
-        ("d", Verdict::Failure, "rolled back: web1 is not ready"),
-        ("c", Verdict::Error, "stopped by a person"),
-        ("b", Verdict::Error, "stopped by a person after the task migrate had failed"),
-        ("a", Verdict::Error, before),
+    for (commit, verdict, description) in [
+        ("e", DeploymentStatus::Success, "web runs e"),
+        ("d", DeploymentStatus::Failure, "rolled back: web1 is not ready"),
+        ("c", DeploymentStatus::Error, "stopped by a person"),
+        ("b", DeploymentStatus::Error, "stopped by a person after the task migrate had failed"),
+        ("a", DeploymentStatus::Error, before),
     ] {
         let (mut follower, facts) = (follower(), facts(commit, &past));
-        assert_eq!(follower.next(at(0), &facts), Step::Report(report(commit, verdict, why)));
+        assert_eq!(
+            follower.next(at(0), &facts),
+            FollowStep::Report(report(commit, verdict, description))
+        );
         assert_eq!(follower.next(at(0), &facts), IDLE);
     }
 }
 
 #[test]
-fn a_paused_rollout_names_the_order_that_lets_later_pushes_through() {
-    for (back, order) in [(false, "abort"), (true, "resume")] {
+fn paused_rollout_suggests_the_command_that_unblocks_later_pushes() {
+    for (back, subcommand) in [(false, "abort"), (true, "resume")] {
         let reason = Some("web1 has failed\nits last lines".to_owned());
-        let paused = PastRollout { reason, ..rollout("a", Phase::Paused { back }) };
+        let paused = RolloutSummary { reason, ..rollout("a", PastPhase::Paused { back }) };
         let reason = Some(format!(
-            "later pushes wait, because the rollout of a is paused: web1 has failed. To let them through: baton rollout {order} -g web"
+            "later pushes wait, because the rollout of a is paused: web1 has failed. To let them through: baton rollout {subcommand} -g web"
         ));
-        assert_eq!(follower().next(at(0), &facts("b", &[paused])), Step::AwaitRollout { reason });
+        assert_eq!(
+            follower().next(at(0), &facts("b", &[paused])),
+            FollowStep::AwaitRollout { reason }
+        );
     }
 }
 
 #[test]
-fn a_push_waits_until_the_last_rollout_of_the_first_group_has_completed_it() {
+fn push_waits_until_the_predecessor_group_runs_it() {
     let first: GroupName = "staging".parse().unwrap();
     let mut follower = Follower::new("web".parse().unwrap(), Some(first.clone()));
-    assert_eq!(follower.next(at(0), &facts("a", &[])), Step::ReadFirst(first));
-    let mut next = |past: &[PastRollout]| {
-        follower.next(at(0), &Facts { past_of_first: Some(past.to_vec()), ..facts("a", &[]) })
+    assert_eq!(follower.next(at(0), &facts("a", &[])), FollowStep::ReadPredecessor(first));
+    let mut next = |past: &[RolloutSummary]| {
+        follower.next(
+            at(0),
+            &FollowFacts { past_of_predecessor: Some(past.to_vec()), ..facts("a", &[]) },
+        )
     };
-    let waits = Step::Wait { reason: Some("commit a waits until staging runs it".to_owned()) };
+    let waits =
+        FollowStep::Wait { reason: Some("commit a waits until staging runs it".to_owned()) };
     assert_eq!(next(&[]), waits);
-    assert_eq!(next(&[rollout("a", Phase::UnderWay)]), waits);
-    assert_eq!(next(&[rollout("a", Phase::RolledBack)]), waits);
-    assert_eq!(next(&[rollout("b", Phase::Done), rollout("a", Phase::Done)]), waits);
-    assert_eq!(next(&[rollout("a", Phase::Done)]), Step::Deploy(push("a")));
+    assert_eq!(next(&[rollout("a", PastPhase::UnderWay)]), waits);
+    assert_eq!(next(&[rollout("a", PastPhase::RolledBack)]), waits);
+    assert_eq!(next(&[rollout("b", PastPhase::Done), rollout("a", PastPhase::Done)]), waits);
+    assert_eq!(next(&[rollout("a", PastPhase::Done)]), FollowStep::Deploy(push("a")));
 }
 
 #[test]
-fn a_refused_push_is_reported_once_and_tried_after_pauses_that_double_up_to_an_hour() {
+fn rejected_push_is_reported_once_and_retried_with_backoff_up_to_an_hour() {
     let (mut follower, mut now) = (follower(), 0);
     for pause in [2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 3600, 3600] {
-        let first = (now == 0).then(|| report("a", Verdict::Error, "the disk is full"));
+        let first = (now == 0).then(|| report("a", DeploymentStatus::Error, "the disk is full"));
         assert_eq!(attempt(&mut follower, now, "a", refused(0)), first);
         now += pause;
         assert_eq!(follower.next(at(now - 1), &facts("a", &[])), IDLE);
     }
-    assert_eq!(follower.refusal().unwrap(), "commit a: the disk is full");
+    assert_eq!(follower.rejection_reason().unwrap(), "commit a: the disk is full");
 }
 
 #[test]
-fn the_pause_after_a_refusal_is_as_long_as_the_attempt_at_least() {
+fn backoff_is_at_least_as_long_as_the_attempt() {
     let mut follower = follower();
     attempt(&mut follower, 0, "a", refused(300));
     assert_eq!(follower.next(at(299), &facts("a", &[])), IDLE);
@@ -159,30 +177,30 @@ fn the_pause_after_a_refusal_is_as_long_as_the_attempt_at_least() {
 }
 
 #[test]
-fn a_new_push_does_not_wait_for_the_pause_of_a_refused_one() {
+fn new_push_skips_the_backoff_of_a_rejected_push() {
     let mut follower = follower();
     attempt(&mut follower, 0, "a", refused(300));
-    assert_eq!(follower.next(at(1), &facts("b", &[])), Step::Deploy(push("b")));
-    assert_eq!(follower.refusal(), None);
+    assert_eq!(follower.next(at(1), &facts("b", &[])), FollowStep::Deploy(push("b")));
+    assert_eq!(follower.rejection_reason(), None);
     assert!(attempt(&mut follower, 1, "b", refused(0)).is_some());
-    assert_eq!(follower.next(at(3), &facts("b", &[])), Step::Deploy(push("b")));
+    assert_eq!(follower.next(at(3), &facts("b", &[])), FollowStep::Deploy(push("b")));
 }
 
 #[test]
-fn a_refusal_ends_when_another_server_has_deployed_the_push() {
+fn rejection_clears_when_another_server_deploys_the_push() {
     let mut follower = follower();
     attempt(&mut follower, 0, "a", refused(300));
-    let step = follower.next(at(9), &facts("a", &[rollout("a", Phase::Done)]));
-    assert_eq!(step, Step::Report(report("a", Verdict::Success, "web runs a")));
-    assert_eq!(follower.refusal(), None);
+    let step = follower.next(at(9), &facts("a", &[rollout("a", PastPhase::Done)]));
+    assert_eq!(step, FollowStep::Report(report("a", DeploymentStatus::Success, "web runs a")));
+    assert_eq!(follower.rejection_reason(), None);
 }
 
 #[test]
 fn a_push_is_deployed_if_the_faster_follower_never_began_its_rollout() {
     let mut follower = follower();
-    attempt(&mut follower, 0, "a", Outcome::UnderWay);
-    assert_eq!(follower.next(at(2), &facts("a", &[])), Step::Conclude(None));
-    assert_eq!(follower.next(at(2), &facts("a", &[])), Step::Deploy(push("a")));
+    attempt(&mut follower, 0, "a", AttemptOutcome::UnderWay);
+    assert_eq!(follower.next(at(2), &facts("a", &[])), FollowStep::Conclude(None));
+    assert_eq!(follower.next(at(2), &facts("a", &[])), FollowStep::Deploy(push("a")));
 }
 
 #[test]
@@ -190,122 +208,146 @@ fn a_dropped_attempt_is_repeated_at_the_next_check() {
     let mut follower = follower();
     attempt(&mut follower, 0, "a", refused(0));
     drop(follower.begin_attempt(push("a"), &facts("a", &[])));
-    assert_eq!(follower.refusal(), None);
+    assert_eq!(follower.rejection_reason(), None);
     assert!(attempt(&mut follower, 2, "a", refused(0)).is_some());
 }
 
 #[test]
 fn a_push_is_known_by_its_commit_and_a_release_by_its_version() {
-    assert!(push("a").is("1.0", Some("a")));
-    assert!(!push("a").is("a", None));
+    assert!(push("a").matches("1.0", Some("a")));
+    assert!(!push("a").matches("a", None));
     let (tag, version) = ("v1.0".to_owned(), "1.0".parse().unwrap());
-    let release = Target::Release { tag, version, commit: "a".to_owned() };
-    assert!(release.is("1.0", None));
-    assert!(release.is("1.0-again", None));
-    assert!(!release.is("1.1", Some("a")) && !release.is("1.0.1", Some("a")));
+    let release = FollowTarget::Release { tag, version, commit: "a".to_owned() };
+    assert!(release.matches("1.0", None));
+    assert!(release.matches("1.0-again", None));
+    assert!(!release.matches("1.1", Some("a")) && !release.matches("1.0.1", Some("a")));
     assert_eq!((release.commit(), release.reference()), ("a", "v1.0"));
     assert_eq!(release.to_string(), "release v1.0");
 }
 
 #[test]
 fn a_force_push_to_an_earlier_commit_returns_to_its_release_once() {
-    let mut follower = settled(&facts("b", &done("b a")));
+    let mut follower = follower_after_report(&facts("b", &done("b a")));
     let moved = facts("a", &done("b a"));
-    assert_eq!(follower.next(at(1), &moved), Step::Deploy(push("a")));
+    assert_eq!(follower.next(at(1), &moved), FollowStep::Deploy(push("a")));
     let attempt = follower.begin_attempt(push("a"), &moved);
     let releases = [known("a", 1), known("b", 2)];
-    assert_eq!(attempt.supply(&releases), Supply::Known(releases[0].id, Direction::Back));
+    assert_eq!(
+        attempt.choose_release(&releases),
+        ReleaseChoice::Known(releases[0].id, RolloutDirection::Back)
+    );
     assert_eq!(attempt.after(), moved.past[0].id);
-    follower.end_attempt(at(1), attempt, Outcome::UnderWay);
-    let success = report("a", Verdict::Success, "web runs a");
-    assert_eq!(follower.next(at(2), &facts("a", &done("a b a"))), Step::Conclude(Some(success)));
+    follower.end_attempt(at(1), attempt, AttemptOutcome::UnderWay);
+    let success = report("a", DeploymentStatus::Success, "web runs a");
+    assert_eq!(
+        follower.next(at(2), &facts("a", &done("a b a"))),
+        FollowStep::Conclude(Some(success))
+    );
     // A person goes to b again.
     let left = facts("a", &done("b a b a"));
     assert!(
-        matches!(follower.next(at(3), &left), Step::Report(it) if it.verdict == Verdict::Error)
+        matches!(follower.next(at(3), &left), FollowStep::Report(it) if it.verdict == DeploymentStatus::Error)
     );
     assert_eq!(follower.next(at(3), &left), IDLE);
 }
 
 #[test]
-fn a_commit_to_whose_release_the_group_cannot_return_is_built_again() {
-    let (mut follower, moved) = (settled(&facts("b", &done("b a"))), facts("a", &done("b a")));
-    assert_eq!(follower.next(at(1), &moved), Step::Deploy(push("a")));
+fn commit_is_rebuilt_if_the_rollback_to_its_release_is_rejected() {
+    let (mut follower, moved) =
+        (follower_after_report(&facts("b", &done("b a"))), facts("a", &done("b a")));
+    assert_eq!(follower.next(at(1), &moved), FollowStep::Deploy(push("a")));
     let attempt = follower.begin_attempt(push("a"), &moved);
     follower.end_attempt(at(1), attempt, refused(0));
-    assert_eq!(follower.next(at(3), &moved), Step::Deploy(push("a")));
-    let supply = follower.begin_attempt(push("a"), &moved).supply(&[known("a", 1), known("b", 2)]);
-    assert_eq!(supply, Supply::New("a-again".parse().ok()));
+    assert_eq!(follower.next(at(3), &moved), FollowStep::Deploy(push("a")));
+    let supply =
+        follower.begin_attempt(push("a"), &moved).choose_release(&[known("a", 1), known("b", 2)]);
+    assert_eq!(supply, ReleaseChoice::New("a-again".parse().ok()));
 }
 
 #[test]
-fn a_commit_that_a_person_has_rolled_back_does_not_return_when_its_fix_is_withdrawn() {
-    for fix in [Phase::RolledBack, Phase::Done] {
+fn rolled_back_commit_is_not_redeployed_when_its_fix_is_withdrawn() {
+    for fix in [PastPhase::RolledBack, PastPhase::Done] {
         let past = [vec![rollout("c", fix)], done("a b a")].concat();
-        let step = settled(&facts("c", &past)).next(at(1), &facts("b", &past));
-        assert!(matches!(step, Step::Report(it) if it.verdict == Verdict::Error));
+        let step = follower_after_report(&facts("c", &past)).next(at(1), &facts("b", &past));
+        assert!(matches!(step, FollowStep::Report(it) if it.verdict == DeploymentStatus::Error));
     }
 }
 
 #[test]
 fn a_push_that_has_waited_is_not_built_again_to_replace_a_hotfix() {
-    let (mut follower, due) = (settled(&facts("a", &done("a"))), facts("b", &done("hotfix a")));
-    assert_eq!(follower.next(at(1), &due), Step::Deploy(push("b")));
+    let (mut follower, due) =
+        (follower_after_report(&facts("a", &done("a"))), facts("b", &done("hotfix a")));
+    assert_eq!(follower.next(at(1), &due), FollowStep::Deploy(push("b")));
     let releases = [known("b", 2), known("hotfix", 3)];
-    let supply = follower.begin_attempt(push("b"), &due).supply(&releases);
-    assert_eq!(supply, Supply::Known(releases[0].id, Direction::Once));
+    let supply = follower.begin_attempt(push("b"), &due).choose_release(&releases);
+    assert_eq!(supply, ReleaseChoice::Known(releases[0].id, RolloutDirection::Once));
 }
 
 #[test]
-fn a_follower_that_sees_a_force_push_late_leaves_a_later_choice_of_a_person_alone() {
-    let mut follower = settled(&facts("b", &done("b a")));
-    assert!(matches!(follower.next(at(1), &facts("a", &done("b a b a"))), Step::Report(_)));
+fn force_push_seen_late_does_not_override_a_later_manual_rollout() {
+    let mut follower = follower_after_report(&facts("b", &done("b a")));
+    assert!(matches!(follower.next(at(1), &facts("a", &done("b a b a"))), FollowStep::Report(_)));
 }
 
 #[test]
-fn a_force_push_needs_no_rollout_after_a_rollback_and_gets_none_for_a_failed_commit() {
-    let past = [rollout("b", Phase::RolledBack), rollout("a", Phase::Done)];
-    let mut follower = settled(&facts("b", &past));
-    let success = report("a", Verdict::Success, "web runs a");
-    assert_eq!(follower.next(at(1), &facts("a", &past)), Step::Report(success));
+fn force_push_to_the_running_or_a_failed_commit_starts_no_rollout() {
+    let past = [rollout("b", PastPhase::RolledBack), rollout("a", PastPhase::Done)];
+    let mut follower = follower_after_report(&facts("b", &past));
+    let success = report("a", DeploymentStatus::Success, "web runs a");
+    assert_eq!(follower.next(at(1), &facts("a", &past)), FollowStep::Report(success));
     let step = follower.next(at(2), &facts("b", &past));
-    assert!(matches!(step, Step::Report(it) if it.verdict == Verdict::Failure));
+    assert!(matches!(step, FollowStep::Report(it) if it.verdict == DeploymentStatus::Failure));
 }
 
 #[test]
-fn a_push_that_was_replaced_before_its_follower_looked_again_is_a_success() {
+fn push_superseded_before_the_next_check_is_a_success() {
     let mut follower = follower();
-    attempt(&mut follower, 0, "a", Outcome::UnderWay);
-    let success = report("a", Verdict::Success, "web runs a");
-    assert_eq!(follower.next(at(9), &facts("b", &done("b a"))), Step::Conclude(Some(success)));
+    attempt(&mut follower, 0, "a", AttemptOutcome::UnderWay);
+    let success = report("a", DeploymentStatus::Success, "web runs a");
+    assert_eq!(
+        follower.next(at(9), &facts("b", &done("b a"))),
+        FollowStep::Conclude(Some(success))
+    );
 }
 
 #[test]
-fn only_a_new_push_is_built_again_if_the_group_has_a_release_with_a_higher_number() {
+fn only_a_new_push_is_rebuilt_to_get_a_higher_sequence_number() {
     let (releases, facts_of_b) = ([known("b", 1), known("a", 2)], facts("b", &done("a")));
     let supply = |mut follower: Follower, releases: &[KnownRelease]| {
-        assert_eq!(follower.next(at(1), &facts_of_b), Step::Deploy(push("b")));
-        follower.begin_attempt(push("b"), &facts_of_b).supply(releases)
+        assert_eq!(follower.next(at(1), &facts_of_b), FollowStep::Deploy(push("b")));
+        follower.begin_attempt(push("b"), &facts_of_b).choose_release(releases)
     };
-    let watching = || settled(&facts("a", &done("a")));
-    assert_eq!(supply(watching(), &releases), Supply::New("b-again".parse().ok()));
-    assert_eq!(supply(follower(), &releases), Supply::Known(releases[0].id, Direction::Once));
-    assert_eq!(supply(watching(), &releases[1..]), Supply::New(None));
+    let watching = || follower_after_report(&facts("a", &done("a")));
+    assert_eq!(supply(watching(), &releases), ReleaseChoice::New("b-again".parse().ok()));
+    assert_eq!(
+        supply(follower(), &releases),
+        ReleaseChoice::Known(releases[0].id, RolloutDirection::Once)
+    );
+    assert_eq!(supply(watching(), &releases[1..]), ReleaseChoice::New(None));
     let in_order = [known("a", 1), known("b", 2)];
-    assert_eq!(supply(watching(), &in_order), Supply::Known(in_order[1].id, Direction::Once));
+    assert_eq!(
+        supply(watching(), &in_order),
+        ReleaseChoice::Known(in_order[1].id, RolloutDirection::Once)
+    );
 }
 
 #[test]
-fn a_build_with_other_values_is_not_taken_and_a_further_build_belongs_to_its_target() {
+fn build_with_other_variables_is_skipped_and_a_rebuild_matches_its_target() {
     let attempt = follower().begin_attempt(push("a"), &facts("a", &[]));
-    let of_staging = KnownRelease { has_other_values: true, ..known("a", 2) };
-    assert_eq!(attempt.supply(core::slice::from_ref(&of_staging)), Supply::New(None));
+    let of_staging = KnownRelease { has_different_variables: true, ..known("a", 2) };
+    assert_eq!(
+        attempt.choose_release(core::slice::from_ref(&of_staging)),
+        ReleaseChoice::New(None)
+    );
     let own = KnownRelease { version: "a-build2".to_owned(), ..known("a", 1) };
-    assert_eq!(attempt.supply(&[of_staging, own.clone()]), Supply::Known(own.id, Direction::Once));
+    assert_eq!(
+        attempt.choose_release(&[of_staging, own.clone()]),
+        ReleaseChoice::Known(own.id, RolloutDirection::Once)
+    );
 
     let (tag, version, commit) = ("v1".to_owned(), "v1".parse().unwrap(), "a".to_owned());
-    let release = Target::Release { tag, version, commit };
+    let release = FollowTarget::Release { tag, version, commit };
     let is_of_it =
-        ["v1-build2", "v1-build2-again", "v1-builder", "v10"].map(|it| release.is(it, None));
+        ["v1-build2", "v1-build2-again", "v1-builder", "v10"].map(|it| release.matches(it, None));
     assert_eq!(is_of_it, [true, true, false, false]);
 }

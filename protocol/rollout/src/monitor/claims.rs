@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use baton_base::time::Instant;
 
 /// Time limit for one attempt to send a notification.
-pub const SEND_WITHIN: Duration = Duration::from_secs(15);
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for which a node has a notification to itself.
-const HELD_FOR: Duration = SEND_WITHIN.saturating_add(Duration::from_secs(5));
+const CLAIM_TTL: Duration = SEND_TIMEOUT.saturating_add(Duration::from_secs(5));
 
 /// Number of notifications that the leader remembers.
 const CLAIMS_MAX: usize = 4_096;
@@ -34,7 +34,7 @@ impl NotificationId {
 
 /// Message of a node about a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Claim {
+pub enum NotificationClaim {
     /// The node wants to send the notification.
     Wanted(NotificationId),
     /// The node has sent the notification.
@@ -45,7 +45,7 @@ pub enum Claim {
 
 /// Answer of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Turn {
+pub enum ClaimResponse {
     /// The node may send the notification.
     Send,
     /// The node is to ask again.
@@ -55,7 +55,7 @@ pub enum Turn {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum State {
+enum ClaimState {
     HeldUntil(Instant),
     Sent,
 }
@@ -63,19 +63,23 @@ enum State {
 /// Latest notifications, as the leader knows them.
 #[derive(Debug, Default)]
 pub struct Claims {
-    states: BTreeMap<NotificationId, State>,
+    states: BTreeMap<NotificationId, ClaimState>,
     oldest_first: VecDeque<NotificationId>,
 }
 
 impl Claims {
     /// Records a claim, and answers it.
-    pub fn answer(&mut self, now: Instant, claim: Claim) -> Turn {
-        let (Claim::Wanted(id) | Claim::Sent(id) | Claim::Failed(id)) = claim;
-        let (state, turn) = match (claim, self.states.get(&id)) {
-            (_, Some(State::Sent)) | (Claim::Sent(_), _) => (State::Sent, Turn::Done),
-            (Claim::Failed(_), _) => (State::HeldUntil(now), Turn::Wait),
-            (_, Some(State::HeldUntil(until))) if now < *until => return Turn::Wait,
-            _ => (State::HeldUntil(now.after(HELD_FOR)), Turn::Send),
+    pub fn handle(&mut self, now: Instant, claim: NotificationClaim) -> ClaimResponse {
+        let (NotificationClaim::Wanted(id)
+        | NotificationClaim::Sent(id)
+        | NotificationClaim::Failed(id)) = claim;
+        let (state, response) = match (claim, self.states.get(&id)) {
+            (_, Some(ClaimState::Sent)) | (NotificationClaim::Sent(_), _) => {
+                (ClaimState::Sent, ClaimResponse::Done)
+            }
+            (NotificationClaim::Failed(_), _) => (ClaimState::HeldUntil(now), ClaimResponse::Wait),
+            (_, Some(ClaimState::HeldUntil(until))) if now < *until => return ClaimResponse::Wait,
+            _ => (ClaimState::HeldUntil(now.after(CLAIM_TTL)), ClaimResponse::Send),
         };
         if self.states.insert(id, state).is_none() {
             self.oldest_first.push_back(id);
@@ -85,7 +89,7 @@ impl Claims {
         {
             self.states.remove(&oldest);
         }
-        turn
+        response
     }
 }
 
@@ -97,24 +101,36 @@ mod tests {
     fn one_node_sends_and_another_takes_over_if_it_fails_or_dies() {
         let (mut claims, now) = (Claims::default(), Instant::ZERO);
         let id = NotificationId::new("https://chat.example.org/secret", "rolled-back/r7");
-        assert_eq!(claims.answer(now, Claim::Wanted(id)), Turn::Send);
-        assert_eq!(claims.answer(now, Claim::Wanted(id)), Turn::Wait);
-        claims.answer(now, Claim::Failed(id));
-        assert_eq!(claims.answer(now, Claim::Wanted(id)), Turn::Send);
-        assert_eq!(claims.answer(now.after(SEND_WITHIN), Claim::Wanted(id)), Turn::Wait);
-        assert_eq!(claims.answer(now.after(HELD_FOR), Claim::Wanted(id)), Turn::Send);
-        claims.answer(now, Claim::Sent(id));
-        claims.answer(now, Claim::Failed(id));
-        assert_eq!(claims.answer(now.after(HELD_FOR * 9), Claim::Wanted(id)), Turn::Done);
+        assert_eq!(claims.handle(now, NotificationClaim::Wanted(id)), ClaimResponse::Send);
+        assert_eq!(claims.handle(now, NotificationClaim::Wanted(id)), ClaimResponse::Wait);
+        claims.handle(now, NotificationClaim::Failed(id));
+        assert_eq!(claims.handle(now, NotificationClaim::Wanted(id)), ClaimResponse::Send);
+        assert_eq!(
+            claims.handle(now.after(SEND_TIMEOUT), NotificationClaim::Wanted(id)),
+            ClaimResponse::Wait
+        );
+        assert_eq!(
+            claims.handle(now.after(CLAIM_TTL), NotificationClaim::Wanted(id)),
+            ClaimResponse::Send
+        );
+        claims.handle(now, NotificationClaim::Sent(id));
+        claims.handle(now, NotificationClaim::Failed(id));
+        assert_eq!(
+            claims.handle(now.after(CLAIM_TTL * 9), NotificationClaim::Wanted(id)),
+            ClaimResponse::Done
+        );
         let elsewhere = NotificationId::new("https://chat.example.org/other", "rolled-back/r7");
-        assert_eq!(claims.answer(now, Claim::Wanted(elsewhere)), Turn::Send);
+        assert_eq!(claims.handle(now, NotificationClaim::Wanted(elsewhere)), ClaimResponse::Send);
     }
 
     #[test]
     fn a_flood_of_claims_is_forgotten() {
         let mut claims = Claims::default();
         for number in 0..2 * CLAIMS_MAX {
-            claims.answer(Instant::ZERO, Claim::Sent(NotificationId::new("", &number.to_string())));
+            claims.handle(
+                Instant::ZERO,
+                NotificationClaim::Sent(NotificationId::new("", &number.to_string())),
+            );
         }
         assert_eq!((claims.states.len(), claims.oldest_first.len()), (CLAIMS_MAX, CLAIMS_MAX));
     }

@@ -9,7 +9,8 @@ use baton_base::time::UnixTime;
 /// Change of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-pub struct Event {
+#[cfg_attr(feature = "schemas", schemars(rename = "Event"))]
+pub struct MonitorEvent {
     /// Kind of the event.
     pub kind: EventKind,
     /// Text that is the same on all servers that see this event, and differs for other events.
@@ -30,7 +31,7 @@ pub struct Event {
     pub server: Option<String>,
 }
 
-impl Event {
+impl MonitorEvent {
     /// Creates an event. `occasion` tells it from the other events of its kind.
     pub fn new(kind: EventKind, occasion: &str, at: UnixTime, summary: String) -> Self {
         let key = format!("{kind}/{occasion}");
@@ -135,7 +136,7 @@ impl EventKind {
     ];
 
     /// Returns whether a person should act.
-    pub fn is_trouble(self) -> bool {
+    pub fn needs_attention(self) -> bool {
         use EventKind::*;
         matches!(
             self,
@@ -155,9 +156,9 @@ impl EventKind {
     }
 
     /// Returns whether people are notified unless they choose otherwise: of trouble, and of its beginning and end.
-    pub fn is_notable(self) -> bool {
+    pub fn notifies_by_default(self) -> bool {
         use EventKind::*;
-        self.is_trouble()
+        self.needs_attention()
             || matches!(
                 self,
                 RolloutStarted

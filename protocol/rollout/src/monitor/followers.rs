@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// State of a follower that was once seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Presence {
+pub enum FollowerPresence {
     /// The server is a member.
     #[default]
     Present,
@@ -16,7 +16,7 @@ pub enum Presence {
 
 /// Present facts about a follower's server and group.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Sighting<'a> {
+pub struct FollowerObservation<'a> {
     /// Whether the server is still in the mesh.
     pub is_member: bool,
     /// Whether the server says that it has no such follower.
@@ -27,14 +27,16 @@ pub struct Sighting<'a> {
     pub version: Option<&'a str>,
 }
 
-impl Presence {
+impl FollowerPresence {
     /// Returns the next state, or `None` if the follower was removed on purpose, or someone has deployed without it.
-    pub fn after(&self, seen: Sighting<'_>) -> Option<Self> {
+    pub fn next(&self, observation: FollowerObservation<'_>) -> Option<Self> {
         match self {
-            Self::Lost(version) => (version.as_deref() == seen.version).then(|| self.clone()),
-            _ if seen.is_member => (!seen.is_removed).then_some(Self::Present),
-            _ if seen.has_rollout => Some(Self::LostInRollout),
-            _ => Some(Self::Lost(seen.version.map(str::to_owned))),
+            Self::Lost(version) => {
+                (version.as_deref() == observation.version).then(|| self.clone())
+            }
+            _ if observation.is_member => (!observation.is_removed).then_some(Self::Present),
+            _ if observation.has_rollout => Some(Self::LostInRollout),
+            _ => Some(Self::Lost(observation.version.map(str::to_owned))),
         }
     }
 }
@@ -44,25 +46,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loss_outlasts_the_followers_own_rollout_and_ends_with_the_next_one() {
-        let gone = |version, has_rollout| Sighting {
+    fn follower_stays_lost_until_a_rollout_after_its_own() {
+        let gone = |version, has_rollout| FollowerObservation {
             version: Some(version),
             has_rollout,
-            ..Sighting::default()
+            ..FollowerObservation::default()
         };
         let course = [gone("v1", true), gone("v2", false), gone("v2", true)];
         let lost = course
             .into_iter()
-            .try_fold(Presence::Present, |state, seen| state.after(seen))
+            .try_fold(FollowerPresence::Present, |state, observation| state.next(observation))
             .unwrap();
-        assert_eq!(lost, Presence::Lost(Some("v2".to_owned())));
-        assert_eq!(lost.after(gone("v3", false)), None);
+        assert_eq!(lost, FollowerPresence::Lost(Some("v2".to_owned())));
+        assert_eq!(lost.next(gone("v3", false)), None);
     }
 
     #[test]
     fn a_follower_that_its_server_has_removed_is_forgotten() {
-        let member = Sighting { is_member: true, ..Sighting::default() };
-        assert_eq!(Presence::Present.after(member), Some(Presence::Present));
-        assert_eq!(Presence::Present.after(Sighting { is_removed: true, ..member }), None);
+        let member = FollowerObservation { is_member: true, ..FollowerObservation::default() };
+        assert_eq!(FollowerPresence::Present.next(member), Some(FollowerPresence::Present));
+        assert_eq!(
+            FollowerPresence::Present.next(FollowerObservation { is_removed: true, ..member }),
+            None
+        );
     }
 }

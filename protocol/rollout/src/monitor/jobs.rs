@@ -1,30 +1,30 @@
 //! Events of jobs: every run that has not succeeded.
 
-use super::event::{Event, EventKind};
-use crate::fleet::Fleet;
-use crate::fleet::group::Group;
-use crate::fleet::job::{Job, Missed, PastRun, RunResult};
-use crate::fleet::task::TaskOutcome;
+use super::event::{EventKind, MonitorEvent};
+use crate::cluster::ClusterState;
+use crate::cluster::group::Group;
+use crate::cluster::job::{MissedRuns, PastRun, RunResult, ScheduledJob};
+use crate::cluster::task::TaskOutcome;
 use baton_base::id::{GroupName, LogIndex};
 
 /// Returns the events of the results that the log has recorded after the entry `seen`.
-pub(super) fn observe(fleet: &Fleet, seen: LogIndex) -> Vec<Event> {
+pub(super) fn observe(cluster: &ClusterState, seen: LogIndex) -> Vec<MonitorEvent> {
     let mut events = Vec::new();
-    for (name, group) in fleet.groups() {
+    for (name, group) in cluster.groups() {
         for job in group.timetable.jobs.values() {
             let new = job.past.iter().filter(|past| past.index > seen);
-            events.extend(new.filter_map(|past| event(fleet, (name, group), job, past)));
+            events.extend(new.filter_map(|past| run_event(cluster, (name, group), job, past)));
         }
     }
     events
 }
 
-fn event(
-    fleet: &Fleet,
+fn run_event(
+    cluster: &ClusterState,
     (name, group): (&GroupName, &Group),
-    job: &Job,
+    job: &ScheduledJob,
     past: &PastRun,
-) -> Option<Event> {
+) -> Option<MonitorEvent> {
     let (job, zone) = (&job.title.name, &group.timetable.zone);
     let time = zone.describe(past.due);
     let (mut server, mut version) = (None, None);
@@ -35,8 +35,8 @@ fn event(
                 TaskOutcome::Failed { reason } => ("has failed", reason),
                 TaskOutcome::Unknown { reason } => ("was interrupted", reason),
             };
-            version = Some(fleet.version_of(run.release));
-            let server = server.insert(fleet.called(run.node));
+            version = Some(cluster.version_of(run.release));
+            let server = server.insert(cluster.node_name(run.node));
             (
                 EventKind::JobFailed,
                 format!("{verb} on {server} in its run of {time}"),
@@ -47,7 +47,7 @@ fn event(
             let what = format!("has skipped its run of {time}");
             (EventKind::JobSkipped, what, "the previous run had not ended")
         }
-        RunResult::Missed(Missed { until, count, reason }) => {
+        RunResult::Missed(MissedRuns { until, count, reason }) => {
             let span = format!("from {time} to {}", zone.describe(*until));
             let what = match count {
                 Some(1) => format!("has missed its run of {time}"),
@@ -61,5 +61,11 @@ fn event(
         (format!("{name}/{job}/{}", past.due.0), format!("{name}: the job {job} {what}"));
     let detail = Some(format!("{detail}\nFor its last runs: baton job show {job} -g {name}"));
     let group = Some(name.to_string());
-    Some(Event { detail, group, server, version, ..Event::new(kind, &occasion, past.at, summary) })
+    Some(MonitorEvent {
+        detail,
+        group,
+        server,
+        version,
+        ..MonitorEvent::new(kind, &occasion, past.at, summary)
+    })
 }

@@ -6,17 +6,17 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::event::Event;
-use super::rollouts::SeenRollouts;
-use super::servers::SeenServers;
+use super::event::MonitorEvent;
+use super::rollouts::ObservedRollouts;
+use super::servers::ObservedServers;
 use super::{health, jobs};
-use crate::fleet::Fleet;
+use crate::cluster::ClusterState;
 use baton_base::id::{LogIndex, NodeId};
 use baton_base::time::UnixTime;
 
 /// Member that does not answer the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Silence {
+pub struct MemberOutage {
     /// Silent member.
     pub node: NodeId,
     /// Number that is the same for as long as this silence lasts under this leader.
@@ -27,13 +27,13 @@ pub struct Silence {
 
 /// Knowledge of a node about which members answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Presence {
+pub enum MemberReachability {
     /// The leader has named the silent members.
-    Known(Vec<Silence>),
+    Known(Vec<MemberOutage>),
     /// No leader answers.
     NoLeader {
         /// Time since the last answer.
-        length: Duration,
+        duration: Duration,
         /// Voters to which this node has no connection.
         missing: Vec<NodeId>,
     },
@@ -43,47 +43,47 @@ pub enum Presence {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observer {
     applied: LogIndex,
-    rollouts: SeenRollouts,
-    servers: SeenServers,
+    rollouts: ObservedRollouts,
+    servers: ObservedServers,
 }
 
 impl Observer {
     /// Creates an observer for which the present state is no news.
-    pub fn new(fleet: &Fleet, now: UnixTime) -> Self {
+    pub fn new(cluster: &ClusterState, now: UnixTime) -> Self {
         let (applied, rollouts, servers) = Default::default();
         let mut observer = Self { applied, rollouts, servers };
-        observer.observe_log(fleet, now);
+        observer.observe_log(cluster, now);
         observer
     }
 
     /// Returns the events since the last call, as far as the log shows them.
-    pub fn observe_log(&mut self, fleet: &Fleet, now: UnixTime) -> Vec<Event> {
+    pub fn observe_log(&mut self, cluster: &ClusterState, now: UnixTime) -> Vec<MonitorEvent> {
         let mut events = Vec::new();
         // After a restart, a node may have less of the log than it had seen. That state is not news either.
-        if fleet.applied() > self.applied {
-            events.extend(jobs::observe(fleet, self.applied));
-            events.extend(health::observe(fleet, self.applied));
-            self.applied = fleet.applied();
-            events.extend(self.servers.observe_members(fleet, now));
-            events.extend(self.servers.observe_maintenance(fleet, now));
-            events.extend(self.rollouts.observe(fleet, now));
+        if cluster.applied() > self.applied {
+            events.extend(jobs::observe(cluster, self.applied));
+            events.extend(health::observe(cluster, self.applied));
+            self.applied = cluster.applied();
+            events.extend(self.servers.observe_members(cluster, now));
+            events.extend(self.servers.observe_maintenance(cluster, now));
+            events.extend(self.rollouts.observe(cluster, now));
         }
-        events.extend(self.rollouts.remind(fleet, now));
+        events.extend(self.rollouts.remind(cluster, now));
         events
     }
 
     /// Returns the events about servers that fall silent or answer again. `this` is the observing node.
-    pub fn observe_presence(
+    pub fn observe_reachability(
         &mut self,
-        (fleet, this): (&Fleet, NodeId),
-        presence: &Presence,
-        lost_after: Duration,
+        (cluster, this): (&ClusterState, NodeId),
+        reachability: &MemberReachability,
+        lost_timeout: Duration,
         now: UnixTime,
-    ) -> Vec<Event> {
-        let leader = self.servers.observe_leader((fleet, this), presence, lost_after, now);
+    ) -> Vec<MonitorEvent> {
+        let leader = self.servers.observe_leader((cluster, this), reachability, lost_timeout, now);
         let mut events = Vec::from_iter(leader);
-        if let Presence::Known(silent) = presence {
-            events.extend(self.servers.observe_silence(fleet, silent, lost_after, now));
+        if let MemberReachability::Known(outages) = reachability {
+            events.extend(self.servers.observe_outages(cluster, outages, lost_timeout, now));
         }
         events
     }

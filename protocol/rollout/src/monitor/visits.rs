@@ -3,16 +3,16 @@
 use core::time::Duration;
 
 /// Pause between two visits: of a site that works, of one that has just failed, and of one that has failed often.
-const VISIT_EVERY: Duration = Duration::from_secs(55);
-const RETRY_EVERY: Duration = Duration::from_secs(7);
-const RECHECK_EVERY: Duration = Duration::from_secs(25);
+const VISIT_INTERVAL: Duration = Duration::from_secs(55);
+const RETRY_INTERVAL: Duration = Duration::from_secs(7);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(25);
 
 /// Visits in a row without a good answer that follow each other quickly.
 const RETRIES_MAX: u32 = 12;
 
 /// Outcome of a visit through all balancers of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Outcome {
+pub enum SiteVisitOutcome {
     /// No visit has found a problem.
     #[default]
     Good,
@@ -24,22 +24,22 @@ pub enum Outcome {
 
 /// Last outcome of a site's visits, and how often it has come in a row.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Streak(Outcome, u32);
+pub struct VisitStreak(SiteVisitOutcome, u32);
 
-impl Streak {
+impl VisitStreak {
     /// Adds a visit.
-    pub fn observe(&mut self, outcome: Outcome) {
+    pub fn observe(&mut self, outcome: SiteVisitOutcome) {
         *self = Self(outcome, if self.0 == outcome { self.1.saturating_add(1) } else { 1 });
     }
 
     /// Returns the pause before the next visit. It is short while a person waits, and none while a balancer's daemon may be starting.
-    pub fn pause(self, is_awaited: bool) -> Duration {
+    pub fn next_delay(self, is_awaited: bool) -> Duration {
         match self {
-            Self(Outcome::Unanswered, ..RETRIES_MAX) => Duration::ZERO,
-            Self(Outcome::Failed, ..RETRIES_MAX) => RETRY_EVERY,
-            _ if is_awaited => RETRY_EVERY,
-            Self(Outcome::Failed, _) => RECHECK_EVERY,
-            _ => VISIT_EVERY,
+            Self(SiteVisitOutcome::Unanswered, ..RETRIES_MAX) => Duration::ZERO,
+            Self(SiteVisitOutcome::Failed, ..RETRIES_MAX) => RETRY_INTERVAL,
+            _ if is_awaited => RETRY_INTERVAL,
+            Self(SiteVisitOutcome::Failed, _) => RECHECK_INTERVAL,
+            _ => VISIT_INTERVAL,
         }
     }
 }
@@ -49,14 +49,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quick_repetitions_are_bounded_and_no_pause_exceeds_a_minute() {
-        let mut streak = Streak::default();
-        for (outcome, first, last) in
-            [(Outcome::Unanswered, 0, 55), (Outcome::Failed, 7, 25), (Outcome::Good, 55, 55)]
-        {
+    fn quick_retries_are_bounded_and_no_delay_exceeds_a_minute() {
+        let mut streak = VisitStreak::default();
+        for (outcome, first, last) in [
+            (SiteVisitOutcome::Unanswered, 0, 55),
+            (SiteVisitOutcome::Failed, 7, 25),
+            (SiteVisitOutcome::Good, 55, 55),
+        ] {
             let pauses = [(); 20].map(|()| {
                 streak.observe(outcome);
-                streak.pause(false).as_secs()
+                streak.next_delay(false).as_secs()
             });
             assert_eq!([pauses[0], pauses[19]], [first, last], "{outcome:?}");
         }

@@ -61,7 +61,7 @@ impl Recording {
     fn of(nodes: usize) -> Self {
         let (spreading, rolling) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
         let watch = |leader: &Node, now| {
-            if leader.fleet().releases().len() < 2 {
+            if leader.cluster().releases().len() < 2 {
                 return true;
             }
             let mut overview = view::overview(leader, now);

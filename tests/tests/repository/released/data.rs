@@ -18,9 +18,9 @@ use baton_mesh::trust::credential::{Permission, Signer};
 use baton_mesh::trust::token::{JoinToken, TokenError};
 use baton_node::disk::{STATE_FILE, read_copy as read_state};
 use baton_protocol::node::Node;
-use baton_rollout::fleet::Fleet;
-use baton_rollout::fleet::document::Document;
-use baton_rollout::fleet::rollout::RolloutPhase;
+use baton_rollout::cluster::ClusterState;
+use baton_rollout::cluster::document::GroupDocument;
+use baton_rollout::cluster::rollout::RolloutPhase;
 use baton_tests::programs::{Ended, baton, run};
 use baton_tests::released::{FIFTH, FIRST, FOURTH, Frozen, SECOND, SIXTH, THIRD};
 
@@ -28,8 +28,9 @@ fn text(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
-fn stored_fleet(dir: &Path) -> Fleet {
-    codec::decode_large(&read_state(&dir.join(STATE_FILE)).unwrap()[&DiskKey::Fleet]).unwrap()
+fn stored_cluster(dir: &Path) -> ClusterState {
+    codec::decode_large(&read_state(&dir.join(STATE_FILE)).unwrap()[&DiskKey::ClusterState])
+        .unwrap()
 }
 
 fn mesh_file(dir: &Path) -> MeshFile {
@@ -49,20 +50,20 @@ fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 /// Compares a state, and the releases of `web1`, with what the released program has shown.
-fn assert_whole(frozen: &Frozen, fleet: &Fleet) {
-    for (name, group) in fleet.groups() {
-        let printed = Document::from_toml(&fleet.document(name).to_toml()).unwrap();
-        let order = fleet
-            .replacement(
-                (&printed, fleet.document_generation(name)),
+fn assert_whole(frozen: &Frozen, cluster: &ClusterState) {
+    for (name, group) in cluster.groups() {
+        let printed = GroupDocument::from_toml(&cluster.document(name).to_toml()).unwrap();
+        let order = cluster
+            .build_replacement(
+                (&printed, cluster.document_generation(name)),
                 |_| Err(String::new()),
                 String::new(),
             )
             .unwrap();
         // From the sixth level on, the order itself goes into the log, and the comparison below tells.
-        if fleet.level() < Level::SIXTH {
+        if cluster.level() < Level::SIXTH {
             assert_eq!(
-                fleet.commands_for(&order),
+                cluster.commands_for(&order),
                 Ok(Vec::new()),
                 "its own document changes {name}"
             );
@@ -88,19 +89,25 @@ fn assert_whole(frozen: &Frozen, fleet: &Fleet) {
         texts.sort();
         texts
     };
-    assert_eq!(sorted(&mut fleet.members().keys().map(ToString::to_string)), shown("nodes", "id"));
-    assert_eq!(sorted(&mut fleet.audit().tail().map(|it| it.what.clone())), shown("audit", "what"));
     assert_eq!(
-        sorted(&mut fleet.permits().keys().map(ToString::to_string)),
+        sorted(&mut cluster.members().keys().map(ToString::to_string)),
+        shown("nodes", "id")
+    );
+    assert_eq!(
+        sorted(&mut cluster.audit().tail().map(|it| it.what.clone())),
+        shown("audit", "what")
+    );
+    assert_eq!(
+        sorted(&mut cluster.permits().keys().map(ToString::to_string)),
         shown("permits", "id")
     );
     assert_eq!(
-        sorted(&mut fleet.releases().keys().map(ToString::to_string)),
+        sorted(&mut cluster.releases().keys().map(ToString::to_string)),
         shown("releases", "id")
     );
-    assert_eq!(fleet.permits().len(), 1);
+    assert_eq!(cluster.permits().len(), 1);
 
-    let web = &fleet.groups()[&"web".parse().unwrap()];
+    let web = &cluster.groups()[&"web".parse().unwrap()];
     let policy = &web.policy;
     assert_eq!(
         (policy.max_unavailable.count, policy.stages.as_slice()),
@@ -108,14 +115,15 @@ fn assert_whole(frozen: &Frozen, fleet: &Fleet) {
     );
     assert_eq!([policy.min_healthy, policy.soak].map(|it| it.as_secs()), [2, 1]);
     assert!(matches!(web.active().unwrap().phase, RolloutPhase::Paused { .. }));
-    let kept: Vec<_> = web.kept().map(|it| fleet.version_of(it)).collect();
+    let kept: Vec<_> = web.retained_releases().map(|it| cluster.version_of(it)).collect();
     assert_eq!(kept[..3], ["v2", "v3", "v1"]);
 
     let dir = frozen.data_dir("web1");
     let (store, mesh) = (Store::open(&dir).unwrap(), mesh_file(&dir).mesh);
-    for (id, release) in fleet.releases() {
+    for (id, release) in cluster.releases() {
         assert_eq!(store.header(*id).unwrap(), release.signed);
-        baton_release::trust::release::verify(&release.signed, mesh, fleet.credentials()).unwrap();
+        baton_release::trust::release::verify(&release.signed, mesh, cluster.credentials())
+            .unwrap();
         assert_eq!(store.check(*id).unwrap(), Vec::<std::path::PathBuf>::new());
         let is_site = store.manifest(*id).unwrap().service().unwrap().is_files;
         assert!(
@@ -135,10 +143,11 @@ fn a_group_of_the_fourth_format_has_its_definition_its_secrets_and_its_job() {
     let (frozen, name) = (Frozen::of(FOURTH), "api".parse().unwrap());
     for server in ["web1", "web2"] {
         let dir = frozen.data_dir(server);
-        let (fleet, key) = (stored_fleet(&dir), keys::load(&dir, KeyFile::Node).unwrap().unwrap());
-        let api = &fleet.groups()[&name];
+        let (cluster, key) =
+            (stored_cluster(&dir), keys::load(&dir, KeyFile::Node).unwrap().unwrap());
+        let api = &cluster.groups()[&name];
         let (settings, revision) = (&api.settings, api.settings.revision(api.settings.in_force));
-        let values = fleet.vault(&name).unwrap().open(settings.keys(), &revision, &[&key]);
+        let values = cluster.vault(&name).unwrap().open(settings.keys(), &revision, &[&key]);
         assert_eq!(
             [&values["TOKEN"].0, &values["GREETING"].0],
             ["hunter2-of-api", "greeting-of-api"]
@@ -158,17 +167,17 @@ fn a_group_of_the_fourth_format_has_its_definition_its_secrets_and_its_job() {
 #[test]
 fn groups_of_the_fifth_format_have_their_kind_domain_runtime_and_key() {
     let frozen = Frozen::of(FIFTH);
-    let fleet = stored_fleet(&frozen.data_dir("web2"));
-    let [wiki, chat] = ["wiki", "chat"].map(|name| &fleet.groups()[&name.parse().unwrap()]);
+    let cluster = stored_cluster(&frozen.data_dir("web2"));
+    let [wiki, chat] = ["wiki", "chat"].map(|name| &cluster.groups()[&name.parse().unwrap()]);
     assert_eq!(wiki.settings.definition.as_ref().unwrap().layout.kind.unwrap().name(), "static");
     assert_eq!(wiki.domains()[0].as_str(), "wiki.example");
-    let [of_wiki, of_chat] = [wiki, chat].map(|group| &fleet.releases()[&group.stable.unwrap()]);
+    let [of_wiki, of_chat] = [wiki, chat].map(|group| &cluster.releases()[&group.stable.unwrap()]);
     assert_eq!(of_chat.header.build.as_ref().unwrap().runtimes["node"], "22.0.0");
     let key: Signer = text(&frozen.path("pipeline.key")).parse().unwrap();
     let trusted = baton_release::trust::release::verify(
         &of_wiki.signed,
-        fleet.mesh().unwrap().0,
-        fleet.credentials(),
+        cluster.mesh().unwrap().0,
+        cluster.credentials(),
     );
     assert_eq!(trusted.unwrap().publisher, *key.credential());
 }
@@ -176,20 +185,21 @@ fn groups_of_the_fifth_format_have_their_kind_domain_runtime_and_key() {
 #[test]
 fn groups_of_the_sixth_format_have_their_document_snippets_worker_and_key_that_builds() {
     let frozen = Frozen::of(SIXTH);
-    let fleet = stored_fleet(&frozen.data_dir("web2"));
+    let cluster = stored_cluster(&frozen.data_dir("web2"));
     let name = "feed".parse().unwrap();
     assert_eq!(
-        fleet.document(&name),
-        Document::from_toml(&text(&frozen.path("feed.toml"))).unwrap()
+        cluster.document(&name),
+        GroupDocument::from_toml(&text(&frozen.path("feed.toml"))).unwrap()
     );
-    assert!(fleet.groups()[&"wiki".parse().unwrap()].settings.lines.is_some());
-    let id = fleet.groups()[&name].stable.unwrap();
+    assert!(cluster.groups()[&"wiki".parse().unwrap()].settings.lines.is_some());
+    let id = cluster.groups()[&name].stable.unwrap();
     let manifest = Store::open(&frozen.data_dir("web2")).unwrap().manifest(id).unwrap();
     assert_eq!(manifest.service().unwrap().once, ["beat".parse().unwrap()]);
-    let (release, mesh) = (&fleet.releases()[&id], fleet.mesh().unwrap().0);
+    let (release, mesh) = (&cluster.releases()[&id], cluster.mesh().unwrap().0);
     assert_eq!(release.header.build.as_ref().unwrap().group, name);
     let key: Signer = text(&frozen.path("builder.key")).parse().unwrap();
-    let trusted = baton_release::trust::release::verify(&release.signed, mesh, fleet.credentials());
+    let trusted =
+        baton_release::trust::release::verify(&release.signed, mesh, cluster.credentials());
     let publisher = trusted.unwrap().publisher;
     assert_eq!(publisher.key, key.credential().key);
     assert!(publisher.rights.permissions.contains(&Permission::Build));
@@ -203,15 +213,15 @@ fn opens_whole(frozen: &Frozen) {
             keys::load_signer(&dir, mesh_file(&dir).mesh).unwrap().is_some(),
             server != "lb1"
         );
-        assert_whole(frozen, &stored_fleet(&dir));
+        assert_whole(frozen, &stored_cluster(&dir));
     }
-    let fleet = stored_fleet(&frozen.data_dir("web1"));
-    let mesh = fleet.mesh().unwrap().0;
+    let cluster = stored_cluster(&frozen.data_dir("web1"));
+    let mesh = cluster.mesh().unwrap().0;
     assert_eq!(text(&frozen.path("token")).parse::<JoinToken>().unwrap().mesh, mesh);
     let key: Signer = text(&frozen.path("ci.key")).parse().unwrap();
     let file = ReleaseFile::open(&frozen.path("shop-v4.release")).unwrap();
     let trusted =
-        baton_release::trust::release::verify(&file.signed, mesh, fleet.credentials()).unwrap();
+        baton_release::trust::release::verify(&file.signed, mesh, cluster.credentials()).unwrap();
     assert_eq!(trusted.publisher, *key.credential());
     Store::open(&frozen.data_dir("lb1")).unwrap().import(file, &[], true).unwrap();
 }
@@ -228,27 +238,27 @@ fn the_log_of_each_released_level_gives_the_same_state_byte_for_byte() {
 
 fn replay(frozen: &Frozen, level: Level) {
     let disk = read_state(&frozen.data_dir("web1").join(STATE_FILE)).unwrap();
-    let saved: Fleet = codec::decode_large(&disk[&DiskKey::Fleet]).unwrap();
+    let saved: ClusterState = codec::decode_large(&disk[&DiskKey::ClusterState]).unwrap();
     let config = VoterConfig::with_tail(1, LOG_TAIL_ENTRIES);
-    let (mut fleet, mut voter) =
-        (Fleet::default(), Voter::restore(config, Instant::ZERO, &disk).unwrap());
+    let (mut cluster, mut voter) =
+        (ClusterState::default(), Voter::restore(config, Instant::ZERO, &disk).unwrap());
     while let Some(output) = voter.poll_output() {
         match output {
             Output::Persist(batch) => voter.handle(Instant::ZERO, Input::Persisted(batch.token)),
             Output::Committed { index, entry, .. } if index <= saved.applied() => {
-                _ = fleet.apply(index, &entry)
+                _ = cluster.apply(index, &entry)
             }
             _ => {}
         }
     }
     // A voter stores that an entry is committed only with the next one.
     let last = saved.applied();
-    if fleet.applied() < last {
+    if cluster.applied() < last {
         let entry: LogEntry = codec::decode(&disk[&DiskKey::Entry(last)]).unwrap();
-        fleet.apply(last, &CommittedEntry::Command(entry.command().unwrap().to_vec()));
+        cluster.apply(last, &CommittedEntry::Command(entry.command().unwrap().to_vec()));
     }
-    assert_eq!(fleet.level(), level);
-    assert_eq!(codec::encode(&fleet), &*disk[&DiskKey::Fleet]);
+    assert_eq!(cluster.level(), level);
+    assert_eq!(codec::encode(&cluster), &*disk[&DiskKey::ClusterState]);
 }
 
 #[test]
@@ -294,7 +304,7 @@ fn a_damaged_or_newer_state_is_named_and_left_as_it_is() {
         let (path, disk) = (dir.join(STATE_FILE), read_state(&dir.join(STATE_FILE)).unwrap());
         let whole = std::fs::read(&path).unwrap();
         let mut newer = whole.clone();
-        let state = &disk[&DiskKey::Fleet][..200];
+        let state = &disk[&DiskKey::ClusterState][..200];
         (0..whole.len())
             .filter(|at| whole[*at..].starts_with(state))
             .for_each(|at| newer[at] = 200);

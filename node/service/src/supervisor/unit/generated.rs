@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use baton_base::id::ReleaseId;
-use baton_spec::service::Run;
+use baton_spec::service::ProcessSpec;
 
 use super::UnitSupervisor;
 use crate::container::Container;
@@ -21,7 +21,7 @@ pub(super) const VARIABLES: &str = "variables";
 /// Process of a release that has a unit: the service, or a worker.
 pub(super) struct Process<'a> {
     pub(super) unit: &'a UnitConfig,
-    pub(super) run: &'a Run,
+    pub(super) run: &'a ProcessSpec,
     pub(super) container: Option<&'a Container>,
     /// Name of the file for its environment variables.
     pub(super) variables: &'a str,
@@ -31,7 +31,7 @@ impl UnitSupervisor {
     /// Writes the unit file that runs a release. Returns whether it has changed.
     pub(super) async fn write_unit(&mut self, release: ReleaseId) -> Result<bool, String> {
         let launch = self.launcher.load_for(release, self.audience())?;
-        if launch.spec.needs_own_unit() {
+        if launch.spec.needs_custom_unit() {
             return Err(
                 "its baton.toml has no [run], and node.toml names no unit for the group".to_owned()
             );
@@ -160,7 +160,7 @@ impl UnitSupervisor {
     pub(super) fn write_variables(
         &self,
         launch: &Launch,
-        run: &Run,
+        run: &ProcessSpec,
         file: &Path,
     ) -> Result<(), String> {
         let (id, version) = (launch.release.to_string(), launch.version.as_str());

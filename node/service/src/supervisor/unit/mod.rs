@@ -21,8 +21,8 @@ use baton_base::collect::CollectTree as _;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
 use baton_rollout::agent::service::WorkerState;
-use baton_rollout::fleet::once::Seat;
-use baton_spec::service::Run;
+use baton_rollout::cluster::singleton_lease::SingletonLease;
+use baton_spec::service::ProcessSpec;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
@@ -385,7 +385,7 @@ impl Supervisor for UnitSupervisor {
 
     /// Leaves the process running, because one restart job replaces it. Units that depend on this one would stay stopped
     /// after a stop.
-    async fn stop(&mut self, _: &Run) -> String {
+    async fn stop(&mut self, _: &ProcessSpec) -> String {
         "replaced".to_owned()
     }
 
@@ -404,7 +404,7 @@ impl Supervisor for UnitSupervisor {
         })
     }
 
-    async fn retire(&mut self, _: &Run) {
+    async fn retire(&mut self, _: &ProcessSpec) {
         self.empty_slot().await;
     }
 
@@ -412,7 +412,7 @@ impl Supervisor for UnitSupervisor {
         &mut self,
         launch: &Launch,
         is_in_use: bool,
-        seat: Option<Seat>,
+        seat: Option<SingletonLease>,
     ) -> WorkerState {
         if let Err(error) = self.drop_old_stops().await {
             tracing::warn!(group = %self.launcher.group, %error, "a unit keeps the stop settings of the previous release");
@@ -435,7 +435,7 @@ impl Supervisor for UnitSupervisor {
         user.map(Some).map_err(|error| format!("the user of process {process}: {error}"))
     }
 
-    async fn shut_down(&mut self, _: &Run) {}
+    async fn shut_down(&mut self, _: &ProcessSpec) {}
 
     async fn change(&mut self) -> ProcessState {
         loop {

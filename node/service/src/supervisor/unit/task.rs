@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use baton_rollout::fleet::task::TaskOutcome;
-use baton_spec::service::Run;
+use baton_rollout::cluster::task::TaskOutcome;
+use baton_spec::service::ProcessSpec;
 use tokio::time::{Instant, sleep};
 
 use super::{LOOK_EVERY, UnitSupervisor};
@@ -89,7 +89,7 @@ impl UnitSupervisor {
     /// Writes the unit of a task.
     async fn prepare_task(&mut self, task: &TaskLaunch, name: &str) -> Result<(), String> {
         let TaskLaunch { occasion, launch, command, timeout } = task;
-        let run = Run { command: command.clone(), ..launch.spec.run.clone() };
+        let run = ProcessSpec { command: command.clone(), ..launch.spec.run.clone() };
         let variables = match occasion {
             Occasion::Task(..) => TASK_VARIABLES.to_owned(),
             Occasion::Job(id) => format!("job-{}-variables", id.job),
@@ -135,7 +135,7 @@ impl UnitSupervisor {
         (name, variables): (&str, &str),
         launch: &Launch,
         service: &Container,
-        run: &Run,
+        run: &ProcessSpec,
     ) -> Result<(String, String), String> {
         let (unit, variables) = (self.unit.named(name), self.variables_file(launch, variables));
         self.write_variables(launch, run, &variables)?;

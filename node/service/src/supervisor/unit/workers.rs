@@ -8,7 +8,7 @@ use std::path::Path;
 
 use baton_base::id::RevisionId;
 use baton_rollout::agent::service::WorkerState;
-use baton_rollout::fleet::once::Seat;
+use baton_rollout::cluster::singleton_lease::SingletonLease;
 
 use super::UnitSupervisor;
 use super::generated::{Process, failed_at};
@@ -38,7 +38,7 @@ pub(super) struct Workers {
     /// Id of the start that was seen last, by unit. A quick restart shows only in a new id.
     invocations: BTreeMap<String, String>,
     /// Seat under which the workers with `once` were started.
-    started_under: Option<Seat>,
+    started_under: Option<SingletonLease>,
 }
 
 impl Workers {
@@ -53,7 +53,7 @@ impl UnitSupervisor {
         &mut self,
         launch: &Launch,
         is_in_use: bool,
-        seat: Option<Seat>,
+        seat: Option<SingletonLease>,
     ) -> Result<WorkerState, String> {
         let (units, group) = (self.worker_units(launch), self.launcher.group.as_str());
         // A unit that has restarted with the service must keep running, as a worker must.
@@ -109,7 +109,7 @@ impl UnitSupervisor {
     async fn start_once(
         &mut self,
         units: &[UnitConfig],
-        seat: Option<Seat>,
+        seat: Option<SingletonLease>,
     ) -> Result<(), SystemdError> {
         for unit in units {
             if !self.workers.are_others_gone || self.systemd.has_job(&unit.name).await? {

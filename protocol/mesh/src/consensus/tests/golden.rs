@@ -82,5 +82,9 @@ fn voter_messages_and_disk_records_match_the_golden_file() {
         bytes.extend(value.iter().flat_map(|value| value.iter()));
         values.push((name, bytes));
     }
-    crate::golden::holds("voters.txt", include_str!("../../../../golden/voters.txt"), &values);
+    crate::golden::assert_matches(
+        "voters.txt",
+        include_str!("../../../../golden/voters.txt"),
+        &values,
+    );
 }

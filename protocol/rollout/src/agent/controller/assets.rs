@@ -6,10 +6,10 @@ use baton_base::id::ReleaseId;
 use baton_base::time::Instant;
 
 use super::output::ServiceAction;
-use super::{Context, ServiceController};
+use super::{ControllerContext, ServiceController};
 
 /// Pause before a failed exchange is repeated.
-const AGAIN_AFTER: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Exchange of static files between the installed release and a new one.
 #[derive(Debug)]
@@ -21,20 +21,21 @@ pub(super) struct AssetExchange {
 
 impl ServiceController {
     /// Starts the exchange that the rollout under way needs, once its release is staged.
-    pub(super) fn share_assets(&mut self, at: Context<'_>) {
-        let new = self.assignment.assets_of.filter(|release| at.library.is_staged(*release));
+    pub(super) fn share_assets(&mut self, context: ControllerContext<'_>) {
+        let new =
+            self.assignment.assets_of.filter(|release| context.release_manager.is_staged(*release));
         let is_due = |exchange: &mut AssetExchange| {
-            let is_failed = matches!(&exchange.ended, Some((Err(_), ended)) if at.now.since(*ended) >= AGAIN_AFTER);
+            let is_failed = matches!(&exchange.ended, Some((Err(_), ended)) if context.now.since(*ended) >= RETRY_DELAY);
             Some(exchange.release) != new || is_failed
         };
         self.assets.take_if(is_due);
         if let (Some(old), Some(new), None) = (self.journal.installed, new, &self.assets) {
             self.assets = Some(AssetExchange { release: new, ended: None });
-            self.service(ServiceAction::ShareAssets { old, new });
+            self.act_on_active(ServiceAction::ShareAssets { old, new });
         }
     }
 
-    pub(super) fn assets_shared(
+    pub(super) fn on_assets_shared(
         &mut self,
         now: Instant,
         release: ReleaseId,

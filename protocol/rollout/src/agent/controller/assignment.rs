@@ -2,13 +2,13 @@
 
 use core::time::Duration;
 
-use crate::agent::visit::{Site, VisitRule};
-use crate::fleet::canary::CanaryStage;
-use crate::fleet::group::Standing;
-use crate::fleet::permit::PermitPhase;
-use crate::fleet::settings::WantedSettings;
-use crate::fleet::settings::newcomers::Lack;
-use crate::fleet::switch::Standby;
+use crate::agent::visit::{BalancerSite, VisitRule};
+use crate::cluster::blue_green::Standby;
+use crate::cluster::canary::CanaryStage;
+use crate::cluster::group::MemberState;
+use crate::cluster::permit::PermitPhase;
+use crate::cluster::settings::DesiredSettings;
+use crate::cluster::settings::consistency::Inconsistency;
 use crate::slot::SideBySide;
 use baton_base::id::{PermitId, ReleaseId, RolloutId};
 
@@ -16,11 +16,11 @@ use baton_base::id::{PermitId, ReleaseId, RolloutId};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
     /// Whether the node counts in the group.
-    pub standing: Standing,
+    pub member_state: MemberState,
     /// Release that a new member installs.
     pub installable: Option<ReleaseId>,
     /// Release with which a service that has no users is to come back; `None` unless the log is current.
-    pub wanted: Option<ReleaseId>,
+    pub catch_up_release: Option<ReleaseId>,
     /// Release to which the rollout under way leads.
     pub target: Option<ReleaseId>,
     /// Rollout that was ordered last.
@@ -28,11 +28,11 @@ pub struct Assignment {
     /// How long a service must be ready to count as available.
     pub min_healthy: Duration,
     /// Whether the group is on its way back, with a shorter `min_healthy`.
-    pub goes_back: bool,
+    pub is_rollback: bool,
     /// Whether the leader may say that a failure is shared, so that it is worth waiting for its word.
     pub shares_failures: bool,
     /// Whether the log knows no other server that could take the users, so that this one needs no leader to stay in the balancers.
-    pub is_last: bool,
+    pub is_last_server: bool,
     /// Rollout in progress, and how often it was resumed.
     pub attempt: Option<(RolloutId, u32)>,
     /// Whether that rollout is a further attempt at its release.
@@ -42,7 +42,7 @@ pub struct Assignment {
     /// Whether any node reads the balancers in front of the group.
     pub watched: bool,
     /// Whether that is the server's own nginx, with an outer balancer in front of it that nobody reads.
-    pub is_behind: bool,
+    pub has_external_balancer: bool,
     /// Whether a person has agreed that an update of the group's only server stops its service.
     pub may_be_down: bool,
     /// Whether the node's configuration has hooks that change the traffic to the service. The log does not know this.
@@ -58,9 +58,9 @@ pub struct Assignment {
     /// Whether each slot is to give up its port.
     pub moving_slots: [bool; 2],
     /// Whether the group's definition has no second port.
-    pub loses_second: bool,
+    pub loses_second_port: bool,
     /// Whether the node's turn takes it out of the group.
-    pub leaves: bool,
+    pub leaves_group: bool,
     /// Release that the log records for this node.
     pub running: Option<ReleaseId>,
     /// Instance that a blue-green rollout needs beside that one.
@@ -74,18 +74,18 @@ pub struct Assignment {
     /// Names of the changed settings that the log records for the service.
     pub outdated: Option<String>,
     /// Revisions of the group's settings with which processes start.
-    pub settings: WantedSettings,
+    pub settings: DesiredSettings,
     /// Whether the node can read the variables in them.
-    pub access: Access,
+    pub access: VariableAccess,
     /// Weight of the visit in the rollout under way.
     pub visit: VisitRule,
     /// Site that a balancer has in front of the service.
-    pub site: Option<Site>,
+    pub site: Option<BalancerSite>,
 }
 
 /// Access of a node to the variables of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Access {
+pub enum VariableAccess {
     /// The node has all keys, or there are no variables.
     #[default]
     Open,
@@ -94,7 +94,7 @@ pub enum Access {
     /// Nobody has admitted the node to the group.
     Denied,
     /// The node has the keys, but it is new, and unlike the other servers.
-    Held(Lack),
+    Blocked(Inconsistency),
 }
 
 /// Open permit, as its holder sees it.
@@ -117,5 +117,5 @@ pub struct HeldPermit {
     /// Whether the service is restarted even if it already runs `release`.
     pub restart: bool,
     /// Whether the group returns to an earlier release.
-    pub goes_back: bool,
+    pub is_rollback: bool,
 }

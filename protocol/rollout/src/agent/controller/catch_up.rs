@@ -1,62 +1,75 @@
 //! Service that has missed a rollout, and has no users: it comes back only with the group's release (rule Convergence of
 //! `docs/safety.md`). That takes nothing away, and needs no permit.
 
-use crate::agent::report::Condition;
-use crate::agent::service::Process;
+use crate::agent::report::ServiceCondition;
+use crate::agent::service::InstanceProcess;
 use baton_base::id::ReleaseId;
 use baton_base::mutant::{self, Mutant};
 
-use super::output::Balance;
-use super::withdrawal::Usage;
-use super::{Context, ServiceController};
+use super::output::BalancerInstruction;
+use super::withdrawal::ServiceUsage;
+use super::{ControllerContext, ServiceController};
 
 /// Reason why such a service is out of use.
-const STALE: &str = "it has missed a rollout, and stays out until it has the group's release";
+const STALE_REASON: &str =
+    "it has missed a rollout, and stays out until it has the group's release";
 
 impl ServiceController {
     /// Returns the release that the service is to have instead of the installed one, or with other settings.
-    pub(in crate::agent) fn missed(&self) -> Option<ReleaseId> {
-        let is_other = |wanted: &ReleaseId| {
-            self.journal.installed.is_some_and(|it| it != *wanted || self.has_missed_settings(it))
+    pub(in crate::agent) fn missed_release(&self) -> Option<ReleaseId> {
+        let is_other = |desired: &ReleaseId| {
+            self.journal.installed.is_some_and(|installed| {
+                installed != *desired || self.has_missed_settings(installed)
+            })
         };
         // After a switch of blue-green, the other slot takes over.
-        let is_beside = |wanted: &ReleaseId| self.spare.process.release() == Some(*wanted);
-        let wanted = self.assignment.wanted.filter(|_| !mutant::active(Mutant::StaleServes));
-        wanted.filter(|it| is_other(it) && !is_beside(it) && !self.state.is_under_permit())
+        let is_beside = |desired: &ReleaseId| self.spare.process.release() == Some(*desired);
+        let desired =
+            self.assignment.catch_up_release.filter(|_| !mutant::active(Mutant::StaleServes));
+        desired.filter(|release| {
+            is_other(release) && !is_beside(release) && !self.state.is_under_permit()
+        })
     }
 
     /// Whether the service is stale, and maintenance has taken it out of its balancers.
     pub(super) fn stays_withdrawn(&self) -> bool {
-        self.active.is_told(&Balance::Out)
+        self.active.is_instructed(&BalancerInstruction::Out)
             && self.moving_under().is_none()
-            && self.missed().is_some()
+            && self.missed_release().is_some()
     }
 
     fn stays_stopped(&self) -> bool {
-        matches!(self.active.process, Process::Stopped { .. }) && self.missed().is_some()
+        matches!(self.active.process, InstanceProcess::Stopped { .. })
+            && self.missed_release().is_some()
     }
 
     /// Whether the installed release may start. Until the log is current, nobody knows whether that release was rolled back.
-    pub(super) fn may_start_installed(&mut self, at: Context<'_>) -> bool {
+    pub(super) fn may_start_installed(&mut self, context: ControllerContext<'_>) -> bool {
         if self.stays_stopped() {
             // A shared socket or a web server may have the port open.
-            self.tell_balancer(at.now, at.round, Balance::Down { reason: STALE.to_owned() });
+            self.instruct_balancer(
+                context.now,
+                context.round,
+                BalancerInstruction::Down { reason: STALE_REASON.to_owned() },
+            );
             return false;
         }
-        !at.awaits_log
+        !context.awaits_log
     }
 
     /// Installs the release that was missed, and returns whether it did.
-    pub(super) fn catches_up(&mut self, at: Context<'_>) -> bool {
-        let Some(wanted) = self.missed().filter(|it| at.library.is_startable(*it)) else {
+    pub(super) fn try_catch_up(&mut self, context: ControllerContext<'_>) -> bool {
+        let Some(desired) =
+            self.missed_release().filter(|it| context.release_manager.is_startable(*it))
+        else {
             return false;
         };
-        let runs = matches!(self.active.process, Process::Running { .. });
+        let runs = matches!(self.active.process, InstanceProcess::Running { .. });
         if self.stays_stopped() {
-            self.target = Some(wanted);
+            self.target = Some(desired);
             self.record_and_start();
-        } else if runs && self.stays_withdrawn() && self.usage == Usage::InUse {
-            self.target = Some(wanted);
+        } else if runs && self.stays_withdrawn() && self.usage == ServiceUsage::InUse {
+            self.target = Some(desired);
             self.stop();
         } else {
             return false;
@@ -66,15 +79,15 @@ impl ServiceController {
 
     /// Whether the service has the release that it had missed, and the log does not know that yet.
     pub(super) fn has_caught_up(&self) -> bool {
-        let wanted = self.assignment.wanted;
-        wanted.is_some_and(|it| !self.lacks_settings(&self.active, it))
-            && wanted == self.journal.installed
-            && wanted != self.assignment.running
+        let desired = self.assignment.catch_up_release;
+        desired.is_some_and(|it| !self.has_other_settings(&self.active, it))
+            && desired == self.journal.installed
+            && desired != self.assignment.running
     }
 
     /// Returns the status of a service that stays out.
-    pub(super) fn stale_condition(&self) -> Option<Condition> {
+    pub(super) fn stale_condition(&self) -> Option<ServiceCondition> {
         let stays_out = self.stays_stopped() || self.stays_withdrawn();
-        stays_out.then(|| Condition::Unready { reason: STALE.to_owned() })
+        stays_out.then(|| ServiceCondition::Unready { reason: STALE_REASON.to_owned() })
     }
 }

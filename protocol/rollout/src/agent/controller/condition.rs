@@ -1,16 +1,16 @@
 //! Status of the service, as the node reports it to the leader.
 
-use crate::agent::report::{Condition, ServiceReport};
-use crate::agent::service::Process;
-use crate::fleet::group::Standing;
-use crate::released_text::{PROBING, STARTING, SWITCHING};
+use crate::agent::report::{ServiceCondition, ServiceReport};
+use crate::agent::service::InstanceProcess;
+use crate::cluster::group::MemberState;
+use crate::legacy_text::{PROBING, STARTING, SWITCHING};
 use baton_base::time::Instant;
 
 use super::ServiceController;
-use super::ailment::Ailment;
+use super::probe_failure::ProbeState;
 use super::spare::SpareState;
 use super::state::{AfterRecording, ServiceState};
-use super::withdrawal::Usage;
+use super::withdrawal::ServiceUsage;
 
 impl ServiceController {
     /// Returns the status of the service.
@@ -28,7 +28,7 @@ impl ServiceController {
                 .active
                 .workers
                 .failure()
-                .or_else(|| self.active.worker_relapses.failure()),
+                .or_else(|| self.active.recurring_worker_failures.failure()),
             failing: self.failing(),
             crashes: self.crashes.clone(),
             foreign_port: self.active.foreign_port.clone(),
@@ -44,28 +44,28 @@ impl ServiceController {
         }
     }
 
-    fn condition(&self, now: Instant) -> Condition {
-        let moving = |step: &str| Condition::moving(step, self.left_open);
-        if self.usage != Usage::InUse {
+    fn condition(&self, now: Instant) -> ServiceCondition {
+        let moving = |step: &str| ServiceCondition::moving(step, self.left_open);
+        if self.usage != ServiceUsage::InUse {
             return self.withdrawal_condition();
         }
         if let Some(locked) = self.locked_condition() {
             return locked;
         }
         // The step of a holder would hide that only a person can bring its service back.
-        if let (Process::SwitchedOff { reason }, Some(_)) =
+        if let (InstanceProcess::SwitchedOff { reason }, Some(_)) =
             (&self.active.process, self.moving_under())
         {
-            return Condition::SwitchedOff { reason: reason.clone() };
+            return ServiceCondition::SwitchedOff { reason: reason.clone() };
         }
         match &self.state {
-            ServiceState::Steady | ServiceState::Asking { .. } if self.is_out() => {
+            ServiceState::Steady | ServiceState::Requesting { .. } if self.was_left_down() => {
                 moving("resuming its update")
             }
             ServiceState::Steady
-            | ServiceState::Asking { .. }
+            | ServiceState::Requesting { .. }
             | ServiceState::Recording(
-                AfterRecording::Ask | AfterRecording::Adopt | AfterRecording::Shift,
+                AfterRecording::Request | AfterRecording::Adopt | AfterRecording::Shift,
             ) => self.steady_condition(now),
             ServiceState::Recording(_) | ServiceState::Starting
                 if self.files.switches_to.is_some() =>
@@ -74,41 +74,43 @@ impl ServiceController {
             }
             ServiceState::Recording(_) => moving("recording"),
             ServiceState::Preparing { .. } => self.steady_condition(now),
-            ServiceState::Draining(drain) => moving(&drain.in_words("draining")),
+            ServiceState::Draining(drain) => moving(&drain.describe("draining")),
             ServiceState::Stopping => moving("stopping"),
-            ServiceState::Vacant if self.assignment.leaves => moving("leaving the group"),
+            ServiceState::Vacant if self.assignment.leaves_group => moving("leaving the group"),
             ServiceState::Vacant => moving("changing its port"),
             ServiceState::Starting => moving(STARTING),
             // Reported with the proof, not after it, so that the next permit can follow as soon as the log has it.
-            ServiceState::Probing { proven: true, .. } => Condition::Available,
+            ServiceState::Probing { proven: true, .. } => ServiceCondition::Available,
             ServiceState::Probing { .. }
                 if self.is_target_ready() && self.awaits_visit(&self.active) =>
             {
-                moving(&self.active.visitor.step())
+                moving(&self.active.visits.step())
             }
             ServiceState::Probing { .. } if self.waits_for_balancer(now) => {
-                self.hook_condition().unwrap_or(Condition::AwaitsBalancer)
+                self.hook_condition().unwrap_or(ServiceCondition::AwaitsBalancer)
             }
             ServiceState::Probing { .. } if self.is_spare_leaving() => match self.spare_state {
-                SpareState::Draining(drain) => moving(&drain.in_words("draining the old instance")),
+                SpareState::Draining(drain) => moving(&drain.describe("draining the old instance")),
                 _ => moving("retiring the old instance"),
             },
             ServiceState::Probing { .. } if !self.active.workers.is_proven() => {
                 moving("replacing its workers")
             }
-            ServiceState::Probing { .. } if self.is_target_ready() => Condition::Settling,
+            ServiceState::Probing { .. } if self.is_target_ready() => ServiceCondition::Settling,
             ServiceState::Probing { .. } if self.active.process.is_failing() => {
-                let complaint = self.active.process.complaint();
+                let complaint = self.active.process.unready_reason();
                 moving(&format!("{PROBING} ({})", complaint.lines().next().unwrap_or_default()))
             }
             ServiceState::Probing { .. } => moving(PROBING),
-            ServiceState::Failed { reason, .. } => Condition::Unready { reason: reason.clone() },
+            ServiceState::Failed { reason, .. } => {
+                ServiceCondition::Unready { reason: reason.clone() }
+            }
         }
     }
 
-    pub(super) fn steady_condition(&self, now: Instant) -> Condition {
+    pub(super) fn steady_condition(&self, now: Instant) -> ServiceCondition {
         if self.journal.installed.is_none() {
-            return Condition::Absent;
+            return ServiceCondition::Absent;
         }
         if let Some(condition) = self.stale_condition() {
             return condition;
@@ -120,27 +122,29 @@ impl ServiceController {
             }
         });
         match self.active.condition(now, proven_at) {
-            Condition::Available => self
+            ServiceCondition::Available => self
                 .hook_condition()
                 .or_else(|| self.worker_condition())
-                .unwrap_or(Condition::Available),
-            Condition::Unready { reason } if self.is_first_start(now) => {
-                Condition::Moving { step: format!("{STARTING} ({reason})") }
+                .unwrap_or(ServiceCondition::Available),
+            ServiceCondition::Unready { reason } if self.is_first_start(now) => {
+                ServiceCondition::Moving { step: format!("{STARTING} ({reason})") }
             }
             // The first probe can take seconds, in which the leader would call the rollout blocked.
-            Condition::Unseen if self.is_first_start(now) => Condition::moving(STARTING, 0),
+            ServiceCondition::Unseen if self.is_first_start(now) => {
+                ServiceCondition::moving(STARTING, 0)
+            }
             condition => condition,
         }
     }
 
     /// Whether the process of a new member has never been ready, and is within `ready.deadline`.
     fn is_first_start(&self, now: Instant) -> bool {
-        self.assignment.standing == Standing::New
-            && matches!(self.active.process, Process::Running { .. })
-            && self.active.ailment == Ailment::NeverReady
-            && !self.active.restart.has_ended()
-            && self.active.visitor.failure().is_none()
-            && now < self.starts_until
+        self.assignment.member_state == MemberState::New
+            && matches!(self.active.process, InstanceProcess::Running { .. })
+            && self.active.probe_state == ProbeState::NeverReady
+            && !self.active.restart.has_exited()
+            && self.active.visits.failure().is_none()
+            && now < self.ready_deadline
     }
 
     fn is_target_ready(&self) -> bool {
@@ -149,8 +153,8 @@ impl ServiceController {
 
     /// Whether an earlier incarnation has left the service out of action under the open permit. If the old release
     /// serves, it has not: continuing would take it down like the first time.
-    fn is_out(&self) -> bool {
+    fn was_left_down(&self) -> bool {
         let moved = self.moving_under().is_some();
-        moved && self.installed_ready_since().is_none() && !self.active.process.is_unseen()
+        moved && self.installed_ready_since().is_none() && !self.active.process.is_unprobed()
     }
 }

@@ -5,10 +5,10 @@
 
 use core::time::Duration;
 
-use crate::agent::balancer::{AgentLink, Traffic};
+use crate::agent::balancer::{AgentCheckState, InstanceTraffic};
 use crate::agent::service::Connections;
-use crate::behind::{HEALTH_PATH, LEAVES_WITHIN};
-use crate::released_text::WAITS_FOR_CONNECTIONS;
+use crate::external_balancer::{DEREGISTRATION_DELAY, HEALTH_PATH};
+use crate::legacy_text::WAITS_FOR_CONNECTIONS;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 use baton_spec::service::{DRAIN_TIMEOUT, OnTimeout, ServiceSpec};
@@ -17,25 +17,25 @@ use super::instance::Instance;
 use super::output::TrafficHook;
 use super::state::ServiceState;
 use super::timing::probe_time;
-use super::{Context, ServiceController};
+use super::{ControllerContext, ServiceController};
 
 /// How long a drain waits for a traffic update if a node reads the balancers. The leader asks every second, a reading
 /// takes half a second, and HAProxy runs an agent-check every two seconds by default.
-const UPDATE_WITHIN: Duration = Duration::from_secs(10);
+const TRAFFIC_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause between two checks of a drain. After a gap longer than `SLEEPS_FROM`, the node has slept in between.
-pub(super) const CHECK_EVERY: Duration = Duration::from_millis(500);
-const SLEEPS_FROM: Duration = Duration::from_secs(1);
+/// Pause between two checks of a drain. After a gap longer than `SLEEP_THRESHOLD`, the node has slept in between.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const SLEEP_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// Age up to which an open connection suggests that a balancer still sends. Health checks and probes end at once, so they
 /// leave gaps in which no connection is that young.
 const ARRIVAL_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Time after `drain.timeout` in which a drain waits for such a gap. A single late connection gets old within this time.
-const ARRIVALS_END_WITHIN: Duration = Duration::from_secs(10);
+const ARRIVALS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Wait for open connections after which the status names it. Ordinary requests end sooner.
-const WAIT_NAMED_AFTER: Duration = Duration::from_secs(3);
+const WAIT_REPORT_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) fn balancer_delay(spec: Option<&ServiceSpec>) -> Duration {
     spec.map_or(Duration::ZERO, |spec| spec.drain.balancer_delay)
@@ -52,19 +52,19 @@ pub(super) struct Drain {
     /// Start of the wait for the balancers.
     since: Instant,
     /// Time of the last check. After a longer gap, the node has slept.
-    awake: Instant,
+    checked_at: Instant,
     /// Time from which the balancers have sent nothing. `drain.timeout` counts from here.
     cut_off: Option<Instant>,
     /// Time at which the balancers were first found to be late.
     overdue: Option<Instant>,
     /// Last count since the balancers have stopped sending.
     connections: Option<Connections>,
-    pub(super) progress: Progress,
+    pub(super) progress: DrainProgress,
 }
 
 /// Result of the last check of a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum DrainProgress {
     /// The balancers may still send.
     AwaitsBalancers,
     /// The balancers send nothing, and the open connections have this much time in all.
@@ -72,12 +72,12 @@ pub(super) enum Progress {
     /// The instance may stop, with this number of connections that have outlasted `drain.timeout`.
     Ended { left_open: u32 },
     /// The time is up, and new requests may still reach the instance.
-    Stuck(Obstacle),
+    Stuck(DrainBlocker),
 }
 
 /// Reason why new requests may still reach an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum DrainBlocker {
     /// The hook `before_drain` has not succeeded.
     Hook,
     /// A balancer is seen to send.
@@ -90,21 +90,21 @@ impl Drain {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             since: now,
-            awake: now,
+            checked_at: now,
             cut_off: None,
             overdue: None,
             connections: None,
-            progress: Progress::AwaitsBalancers,
+            progress: DrainProgress::AwaitsBalancers,
         }
     }
 
     /// Records a count of the instance's connections.
-    pub(super) fn count(&mut self, connections: Connections) {
+    pub(super) fn record_connections(&mut self, connections: Connections) {
         self.connections = Some(connections);
     }
 
     /// Gives the balancers their time again, because they have got a further instruction.
-    pub(super) fn ask_again(&mut self, now: Instant) {
+    pub(super) fn restart_wait(&mut self, now: Instant) {
         self.since = now;
     }
 
@@ -112,15 +112,17 @@ impl Drain {
     pub(super) fn is_cut_off(&self) -> bool {
         !matches!(
             self.progress,
-            Progress::AwaitsBalancers | Progress::Stuck(Obstacle::Hook | Obstacle::Balancer)
+            DrainProgress::AwaitsBalancers
+                | DrainProgress::Stuck(DrainBlocker::Hook | DrainBlocker::Balancer)
         )
     }
 
     /// Returns the name of a step, with the wait for open connections if that takes long.
-    pub(super) fn in_words(&self, step: &str) -> String {
-        let is_long = self.cut_off.is_some_and(|since| self.awake.since(since) >= WAIT_NAMED_AFTER);
+    pub(super) fn describe(&self, step: &str) -> String {
+        let is_long =
+            self.cut_off.is_some_and(|since| self.checked_at.since(since) >= WAIT_REPORT_DELAY);
         match self.progress {
-            Progress::AwaitsConnections(timeout) if is_long => {
+            DrainProgress::AwaitsConnections(timeout) if is_long => {
                 format!("{step}: {WAITS_FOR_CONNECTIONS} {timeout:?}")
             }
             _ => step.to_owned(),
@@ -128,25 +130,25 @@ impl Drain {
     }
 
     /// Takes the time out for which the node has slept. No balancer could ask it meanwhile, and its service may have slept, too.
-    fn wake(&mut self, now: Instant) {
-        let gap = now.since(self.awake);
-        if gap > SLEEPS_FROM {
+    fn discount_sleep(&mut self, now: Instant) {
+        let gap = now.since(self.checked_at);
+        if gap > SLEEP_THRESHOLD {
             (self.since, self.overdue) = (now, None);
             self.cut_off = self.cut_off.map(|since| since.after(gap));
         }
-        self.awake = now;
+        self.checked_at = now;
     }
 
     /// Judges the open connections of an instance to which the balancers have stopped sending. `requests` are those that
     /// the balancers count on the instance and on their way there, if a node reads them. With `counts_arrivals`, new connections and requests are taken for
     /// those of a balancer.
-    fn judge_connections(
+    fn check_connections(
         &mut self,
         now: Instant,
         timeout: Duration,
         requests: Option<(u32, u32)>,
         counts_arrivals: bool,
-    ) -> Progress {
+    ) -> DrainProgress {
         let until = self.cut_off.get_or_insert(now).after(timeout);
         let (sessions, waiting) = requests.unzip();
         // The server also counts connections that a balancer keeps for later requests, so the smaller number is the true one.
@@ -158,56 +160,58 @@ impl Drain {
         let has_request = is_recent(self.connections.and_then(|count| count.last_request));
         let has_arrival = has_request || is_recent(newest);
         if open == Some(0) && !has_request || mutant::active(Mutant::ConnectionsCutShort) {
-            Progress::Ended { left_open: 0 }
-        } else if now < until || (has_arrival && now < until.after(ARRIVALS_END_WITHIN)) {
-            Progress::AwaitsConnections(timeout)
+            DrainProgress::Ended { left_open: 0 }
+        } else if now < until || (has_arrival && now < until.after(ARRIVALS_TIMEOUT)) {
+            DrainProgress::AwaitsConnections(timeout)
         } else if has_arrival {
-            Progress::Stuck(Obstacle::Arrivals)
+            DrainProgress::Stuck(DrainBlocker::Arrivals)
         } else {
-            Progress::Ended { left_open: open.unwrap_or_default() }
+            DrainProgress::Ended { left_open: open.unwrap_or_default() }
         }
     }
 }
 
 impl ServiceController {
-    pub(super) fn draining(&mut self, at: Context<'_>, mut drain: Drain) {
-        if self.move_sticky_clients(at) {
-            drain.ask_again(at.now);
+    pub(super) fn advance_draining(&mut self, context: ControllerContext<'_>, mut drain: Drain) {
+        if self.move_sticky_clients(context) {
+            drain.restart_wait(context.now);
         }
         if self.active.process.release().is_none() {
             return self.record_and_start();
         }
-        let drain = self.check_drain(drain, &self.active, at);
+        let drain = self.check_drain(drain, &self.active, context);
         self.enter(ServiceState::Draining(drain));
         match drain.progress {
-            Progress::AwaitsBalancers | Progress::AwaitsConnections(_) => {}
-            Progress::Ended { left_open: open @ 1.. } if self.keeps_connections(at) => {
-                let timeout = self.drain_timeout(&self.active, at);
-                self.give_up(at, format!(
+            DrainProgress::AwaitsBalancers | DrainProgress::AwaitsConnections(_) => {}
+            DrainProgress::Ended { left_open: open @ 1.. } if self.keeps_connections(context) => {
+                let timeout = self.drain_timeout(&self.active, context);
+                self.give_up(context, format!(
                     "not drained within {timeout:?}: {open} of its connections are still open, and the running release has \
                      on_timeout = \"fail\". To end them, deploy a release with timeout = \"0s\" under [drain]"
                 ));
             }
-            Progress::Ended { left_open } => {
+            DrainProgress::Ended { left_open } => {
                 self.left_open = left_open;
                 self.stop();
             }
-            Progress::Stuck(obstacle) => {
-                let timeout = self.drain_timeout(&self.active, at);
-                let why = self.describe(obstacle, &self.active);
-                self.give_up(at, format!("not drained within {timeout:?}: {why}"));
+            DrainProgress::Stuck(blocker) => {
+                let timeout = self.drain_timeout(&self.active, context);
+                let reason = self.describe_blocker(blocker, &self.active);
+                self.give_up(context, format!("not drained within {timeout:?}: {reason}"));
             }
         }
     }
 
     /// Whether the running release would rather fail the rollout than end a connection. This never holds up the way back, nor the
     /// replacement of a service that is not ready.
-    fn keeps_connections(&self, at: Context<'_>) -> bool {
-        let asks =
-            self.active.spec(at.library).is_some_and(|it| it.drain.on_timeout == OnTimeout::Fail);
+    fn keeps_connections(&self, context: ControllerContext<'_>) -> bool {
+        let asks = self
+            .active
+            .spec(context.release_manager)
+            .is_some_and(|it| it.drain.on_timeout == OnTimeout::Fail);
         asks && !mutant::active(Mutant::ConnectionsNotKept)
-            && self.moving_under().is_some_and(|held| !held.goes_back)
-            && !self.drain_timeout(&self.active, at).is_zero()
+            && self.moving_under().is_some_and(|held| !held.is_rollback)
+            && !self.drain_timeout(&self.active, context).is_zero()
             && !self.active.process.is_failing()
     }
 
@@ -216,99 +220,121 @@ impl ServiceController {
         &self,
         mut drain: Drain,
         instance: &Instance,
-        at: Context<'_>,
+        context: ControllerContext<'_>,
     ) -> Drain {
-        drain.wake(at.now);
-        let spec = instance.spec(at.library);
-        let timeout = self.drain_timeout(instance, at);
+        drain.discount_sleep(context.now);
+        let spec = instance.spec(context.release_manager);
+        let timeout = self.drain_timeout(instance, context);
         // The delay describes the balancer, so a release that corrects it must not wait for the deployment after its own.
-        let mut blind_wait = self.blind_wait(spec).max(balancer_delay(self.spec(at.library)));
+        let mut blind_wait =
+            self.blind_wait(spec).max(balancer_delay(self.target_spec(context.release_manager)));
         // The own nginx goes on sending to the last instance, until the outer balancer has taken the whole server out.
-        let is_last = self.assignment.is_behind
+        let is_last = self.assignment.has_external_balancer
             && instance.slot == self.active.slot
             && !instance.process.is_failing();
-        if is_last && balancer_delay(spec).max(balancer_delay(self.spec(at.library))).is_zero() {
-            blind_wait = LEAVES_WITHIN;
+        if is_last
+            && balancer_delay(spec)
+                .max(balancer_delay(self.target_spec(context.release_manager)))
+                .is_zero()
+        {
+            blind_wait = DEREGISTRATION_DELAY;
         }
         if self.assignment.may_be_down
             && let Some(count) = &mut drain.connections
         {
             count.last_request = None;
         }
-        let is_unread_over = at.now >= drain.since.max(instance.told_at).after(blind_wait);
+        let is_unread_over =
+            context.now >= drain.since.max(instance.instructed_at).after(blind_wait);
         // The port of files is that of a web server, whose connections may be for other sites.
         let has_port = self.assignment.has_port && !spec.is_some_and(|it| it.is_files);
         let is_counted = has_port || spec.is_some_and(|it| it.drain.listen.is_some());
         let deadline = drain.since.after(blind_wait + timeout);
-        let mut obstructed = |obstacle| {
+        let mut blocked_by = |blocker| {
             // Connections that were counted before the balancers reacted prove nothing, and later ones get the whole timeout.
             (drain.connections, drain.cut_off) = (None, None);
             // A reload of HAProxy sends for a moment. `overdue` stays set, so that reloads cannot prolong a drain for ever.
-            let overdue = (at.now >= deadline).then(|| *drain.overdue.get_or_insert(at.now));
+            let overdue =
+                (context.now >= deadline).then(|| *drain.overdue.get_or_insert(context.now));
             match overdue {
-                Some(since) if at.now >= since.after(probe_time(spec)) => Progress::Stuck(obstacle),
-                _ => Progress::AwaitsBalancers,
+                Some(since) if context.now >= since.after(probe_time(spec)) => {
+                    DrainProgress::Stuck(blocker)
+                }
+                _ => DrainProgress::AwaitsBalancers,
             }
         };
-        drain.progress =
-            match if is_last { Traffic::Unread(()) } else { self.traffic(instance, at.now) } {
-                _ if self.awaits_hook(instance, TrafficHook::BeforeDrain) => {
-                    obstructed(Obstacle::Hook)
-                }
-                Traffic::Everywhere | Traffic::Somewhere | Traffic::Sticky => {
-                    obstructed(Obstacle::Balancer)
-                }
-                Traffic::Nowhere { sessions, waiting } => {
-                    drain.judge_connections(at.now, timeout, Some((sessions, waiting)), false)
-                }
-                Traffic::Unknown | Traffic::Unread(()) if !is_unread_over => {
-                    drain.connections = None;
-                    Progress::AwaitsBalancers
-                }
-                Traffic::Unknown | Traffic::Unread(()) if is_counted => {
-                    // The probes and health checks of a service that hangs stay open, and must not keep it from being replaced.
-                    // Nor must a balancer whose node is silent keep the users on a bad release.
-                    let goes_back = self.assignment.watched
-                        && self.moving_under().is_some_and(|it| it.goes_back);
-                    let counts_arrivals =
-                        !timeout.is_zero() && !instance.process.is_failing() && !goes_back;
-                    drain.judge_connections(at.now, timeout, None, counts_arrivals)
-                }
-                Traffic::Unknown | Traffic::Unread(()) => Progress::Ended { left_open: 0 },
-            };
+        drain.progress = match if is_last {
+            InstanceTraffic::Unread(())
+        } else {
+            self.traffic(instance, context.now)
+        } {
+            _ if self.awaits_hook(instance, TrafficHook::BeforeDrain) => {
+                blocked_by(DrainBlocker::Hook)
+            }
+            InstanceTraffic::Everywhere | InstanceTraffic::Somewhere | InstanceTraffic::Sticky => {
+                blocked_by(DrainBlocker::Balancer)
+            }
+            InstanceTraffic::Nowhere { sessions, waiting } => {
+                drain.check_connections(context.now, timeout, Some((sessions, waiting)), false)
+            }
+            InstanceTraffic::Unknown | InstanceTraffic::Unread(()) if !is_unread_over => {
+                drain.connections = None;
+                DrainProgress::AwaitsBalancers
+            }
+            InstanceTraffic::Unknown | InstanceTraffic::Unread(()) if is_counted => {
+                // The probes and health checks of a service that hangs stay open, and must not keep it from being replaced.
+                // Nor must a balancer whose node is silent keep the users on a bad release.
+                let is_rollback =
+                    self.assignment.watched && self.moving_under().is_some_and(|it| it.is_rollback);
+                let counts_arrivals =
+                    !timeout.is_zero() && !instance.process.is_failing() && !is_rollback;
+                drain.check_connections(context.now, timeout, None, counts_arrivals)
+            }
+            InstanceTraffic::Unknown | InstanceTraffic::Unread(()) => {
+                DrainProgress::Ended { left_open: 0 }
+            }
+        };
         drain
     }
 
     /// Returns the time that the open connections of `instance` get, which its own release sets. A timeout of 0 also counts in the
     /// release that replaces it: a service whose users connect all the time, without any balancer, could otherwise never be
     /// replaced.
-    pub(super) fn drain_timeout(&self, instance: &Instance, at: Context<'_>) -> Duration {
-        let skips = self.spec(at.library).filter(|target| target.drain.timeout.is_zero());
-        skips.or(instance.spec(at.library)).map_or(DRAIN_TIMEOUT, |spec| spec.drain.timeout)
+    pub(super) fn drain_timeout(
+        &self,
+        instance: &Instance,
+        context: ControllerContext<'_>,
+    ) -> Duration {
+        let skips = self
+            .target_spec(context.release_manager)
+            .filter(|target| target.drain.timeout.is_zero());
+        skips
+            .or(instance.spec(context.release_manager))
+            .map_or(DRAIN_TIMEOUT, |spec| spec.drain.timeout)
     }
 
     /// Describes why new requests may still reach `instance`, and the remedy.
-    pub(super) fn describe(&self, obstacle: Obstacle, instance: &Instance) -> String {
+    pub(super) fn describe_blocker(&self, blocker: DrainBlocker, instance: &Instance) -> String {
         let group = &self.group;
         let agent = self.traffic_update.map(|(_, update)| update.agent).unwrap_or_default();
-        match (obstacle, agent) {
-            (Obstacle::Hook, _) => instance
+        match (blocker, agent) {
+            (DrainBlocker::Hook, _) => instance
                 .hook_error()
                 .unwrap_or_else(|| "the hook before_drain has not ended".to_owned()),
-            (Obstacle::Arrivals, _) if self.assignment.is_behind => format!(
+            (DrainBlocker::Arrivals, _) if self.assignment.has_external_balancer => format!(
                 "new connections keep arriving, so the outer balancer still sends to this server. Let it check {HEALTH_PATH}, and \
                  set balancer_delay under [drain] to the time that it needs"
             ),
-            (Obstacle::Arrivals, _) => format!(
+            (DrainBlocker::Arrivals, _) => format!(
                 "new connections keep arriving, or requests on open ones, so a balancer to which baton is not connected still sends to this \
                  server. Let it check the health path, /{group} on port 7401, or use hooks. To stop the service regardless, deploy \
                  a release with timeout = \"0s\" under [drain]"
             ),
-            (Obstacle::Balancer, AgentLink::Works) => "the balancer still sends".to_owned(),
-            (Obstacle::Balancer, AgentLink::Unreachable) => "the balancer still sends, because it cannot connect to the \
+            (DrainBlocker::Balancer, AgentCheckState::Works) => "the balancer still sends".to_owned(),
+            (DrainBlocker::Balancer, AgentCheckState::Unreachable) => "the balancer still sends, because it cannot connect to the \
                  agent-check of this server: open its port (7401, or `agent_check` in the node's config)"
                 .to_owned(),
-            (Obstacle::Balancer, AgentLink::Missing) => format!(
+            (DrainBlocker::Balancer, AgentCheckState::Missing) => format!(
                 "the balancer still sends, because it has no agent-check for this server: on its machine, \
                  run baton lb haproxy -g {group} --apply /etc/haproxy/haproxy.cfg"
             ),
@@ -317,12 +343,12 @@ impl ServiceController {
 
     /// Returns how long a drain waits for balancers whose state is unknown.
     pub(super) fn blind_wait(&self, spec: Option<&ServiceSpec>) -> Duration {
-        let update = if self.assignment.watched { UPDATE_WITHIN } else { Duration::ZERO };
+        let update = if self.assignment.watched { TRAFFIC_UPDATE_TIMEOUT } else { Duration::ZERO };
         balancer_delay(spec).max(update)
     }
 
     /// Returns when the wait for balancers whose state is unknown ends.
-    pub(super) fn blind_wait_ends(&self, drain: &Drain, at: Context<'_>) -> Instant {
-        drain.since.after(self.blind_wait(self.active.spec(at.library)))
+    pub(super) fn blind_wait_ends(&self, drain: &Drain, context: ControllerContext<'_>) -> Instant {
+        drain.since.after(self.blind_wait(self.active.spec(context.release_manager)))
     }
 }

@@ -10,32 +10,33 @@ use super::output::ServiceAction;
 
 impl ServiceController {
     /// Whether `release` replaces the running one by a switch. With hooks, the server asks for a drain nevertheless.
-    pub(super) fn switches_to(&self, library: &ReleaseManager, release: ReleaseId) -> bool {
-        let specs = [self.active.spec(library), library.service(release)];
+    pub(super) fn switches_to(&self, release_manager: &ReleaseManager, release: ReleaseId) -> bool {
+        let specs = [self.active.spec(release_manager), release_manager.service(release)];
         specs.iter().all(|spec| spec.is_some_and(|it| it.is_files))
             && !self.assignment.has_hooks
-            && !self.assignment.leaves
+            && !self.assignment.leaves_group
     }
 
     /// Has the upcoming release copied while another server takes its turn, once the release is checked and has all its static files.
-    pub(super) fn copy_ahead(&mut self, library: &ReleaseManager) {
+    pub(super) fn copy_ahead(&mut self, release_manager: &ReleaseManager) {
         let upcoming = self.assignment.upcoming;
         self.copied_ahead.take_if(|it| upcoming != Some(*it));
         let has_assets = self.assignment.assets_of.is_none() || self.assets_report().is_some();
-        let is_due =
-            |it: &ReleaseId| has_assets && library.is_startable(*it) && self.copied_ahead.is_none();
+        let is_due = |release: &ReleaseId| {
+            has_assets && release_manager.is_startable(*release) && self.copied_ahead.is_none()
+        };
         if let Some(release) = upcoming.filter(is_due) {
             self.copied_ahead = Some(release);
-            self.service(ServiceAction::CopyAhead { release });
+            self.act_on_active(ServiceAction::CopyAhead { release });
         }
     }
 
     /// Brings the facts up to date that the node reports about the files.
-    pub(super) fn follow_files(&mut self, library: &ReleaseManager) {
+    pub(super) fn update_files_report(&mut self, release_manager: &ReleaseManager) {
         let target = self.assignment.target;
-        let newest = target.or(self.journal.installed).and_then(|it| library.service(it));
+        let newest = target.or(self.journal.installed).and_then(|it| release_manager.service(it));
         let switches = |release: &ReleaseId| {
-            (self.switches_to(library, *release) && self.assignment.side_by_side.is_none())
+            (self.switches_to(release_manager, *release) && self.assignment.side_by_side.is_none())
                 || mutant::active(Mutant::SwitchOfProcess)
         };
         self.files = FilesReport {

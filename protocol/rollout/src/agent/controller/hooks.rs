@@ -5,18 +5,18 @@
 
 use core::time::Duration;
 
-use crate::agent::report::Condition;
+use crate::agent::report::ServiceCondition;
 use baton_base::backoff::Backoff;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
 use super::ServiceController;
-use super::ailment::Ailment;
 use super::instance::Instance;
-use super::output::{Balance, ControllerOutput, ServiceAction, TrafficHook};
+use super::output::{BalancerInstruction, ControllerOutput, ServiceAction, TrafficHook};
+use super::probe_failure::ProbeState;
 
 /// Pauses before a failed hook runs again.
-const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
 /// Hook that was started last.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(super) struct HookRun {
 enum HookState {
     Running,
     Succeeded,
-    Failed { again_at: Instant },
+    Failed { retry_at: Instant },
 }
 
 impl ServiceController {
@@ -46,66 +46,76 @@ impl ServiceController {
 
     /// Returns whether the service has hooks, and this one has not had its effect yet.
     pub(super) fn awaits_hook(&self, instance: &Instance, hook: TrafficHook) -> bool {
-        let mistake = match hook {
+        let skipping_mutant = match hook {
             TrafficHook::BeforeDrain => Mutant::StopBeforeHook,
             TrafficHook::AfterReady => Mutant::CloseBeforeHook,
         };
         let is_done = |run: &HookRun| run.hook == hook && run.state == HookState::Succeeded;
         self.assignment.has_hooks
             && !instance.hook.as_ref().is_some_and(is_done)
-            && !mutant::active(mistake)
+            && !mutant::active(skipping_mutant)
     }
 
     /// Returns the status of a service that is ready, while its hook has not put it into use.
-    pub(super) fn hook_condition(&self) -> Option<Condition> {
-        let unready = |reason| Condition::Unready { reason };
+    pub(super) fn hook_condition(&self) -> Option<ServiceCondition> {
+        let unready = |reason| ServiceCondition::Unready { reason };
         self.awaits_hook(&self.active, TrafficHook::AfterReady)
-            .then(|| self.active.hook_error().map_or(Condition::Settling, unready))
+            .then(|| self.active.hook_error().map_or(ServiceCondition::Settling, unready))
     }
 }
 
 impl Instance {
     /// Returns the output that starts a hook, if one is due.
     fn start_hook(&mut self, now: Instant) -> Option<ControllerOutput> {
-        let hook = self.wanted_hook()?;
+        let hook = self.desired_hook()?;
         match &mut self.hook {
             Some(run) if run.state == HookState::Running => return None,
             Some(run) if run.hook == hook => match run.state {
-                HookState::Failed { again_at } if now >= again_at => run.state = HookState::Running,
+                HookState::Failed { retry_at: again_at } if now >= again_at => {
+                    run.state = HookState::Running
+                }
                 _ => return None,
             },
             last => {
-                *last =
-                    Some(HookRun { hook, state: HookState::Running, error: None, retries: RETRIES })
+                *last = Some(HookRun {
+                    hook,
+                    state: HookState::Running,
+                    error: None,
+                    retries: RETRY_BACKOFF,
+                })
             }
         }
         Some(self.action(ServiceAction::RunHook(hook)))
     }
 
-    fn wanted_hook(&self) -> Option<TrafficHook> {
-        match self.balance.as_ref()? {
-            (Balance::Up, _)
-                if matches!(self.ailment, Ailment::Shared | Ailment::Leaves { .. }) =>
+    fn desired_hook(&self) -> Option<TrafficHook> {
+        match self.instruction.as_ref()? {
+            (BalancerInstruction::Up, _)
+                if matches!(self.probe_state, ProbeState::Shared | ProbeState::Leaving { .. }) =>
             {
                 Some(TrafficHook::AfterReady)
             }
             // A daemon that has just started says `Up` before its first probe.
-            (Balance::Up, _) => self.ready_since().map(|_| TrafficHook::AfterReady),
-            (Balance::Drain | Balance::Out | Balance::Idle | Balance::Down { .. }, _) => {
-                Some(TrafficHook::BeforeDrain)
-            }
+            (BalancerInstruction::Up, _) => self.ready_since().map(|_| TrafficHook::AfterReady),
+            (
+                BalancerInstruction::Drain
+                | BalancerInstruction::Out
+                | BalancerInstruction::Idle
+                | BalancerInstruction::Down { .. },
+                _,
+            ) => Some(TrafficHook::BeforeDrain),
         }
     }
 
     /// Records the result of the running hook.
-    pub(super) fn hook_ended(&mut self, now: Instant, result: &Result<(), String>) {
+    pub(super) fn on_hook_ended(&mut self, now: Instant, result: &Result<(), String>) {
         let Some(run) = &mut self.hook else { return };
         run.error = result.clone().err();
         run.state = match result {
             Ok(()) => HookState::Succeeded,
-            Err(_) => HookState::Failed { again_at: now.after(run.retries.fail()) },
+            Err(_) => HookState::Failed { retry_at: now.after(run.retries.fail()) },
         };
-        self.told_at = now; // `balancer_delay` counts from here
+        self.instructed_at = now; // `balancer_delay` counts from here
     }
 
     /// Returns the error of a hook that is being repeated.
@@ -116,7 +126,7 @@ impl Instance {
     /// Returns when a failed hook runs again.
     pub(super) fn hook_due(&self) -> Option<Instant> {
         match self.hook.as_ref()?.state {
-            HookState::Failed { again_at } => Some(again_at),
+            HookState::Failed { retry_at: again_at } => Some(again_at),
             HookState::Running | HookState::Succeeded => None,
         }
     }

@@ -1,9 +1,9 @@
 //! Instance of a service: the process in one slot, and what its balancers were told.
 
 use crate::agent::releases::ReleaseManager;
-use crate::agent::report::{Condition, MemoryShortage, OVERRIDES_MAX};
-use crate::agent::service::{Process, RestartPolicy, ServiceEvent};
-use crate::fleet::canary::Weight;
+use crate::agent::report::{MemoryShortage, OVERRIDES_MAX, ServiceCondition};
+use crate::agent::service::{InstanceProcess, RestartPolicy, ServiceEvent};
+use crate::cluster::canary::Weight;
 use crate::slot::Slot;
 use baton_base::id::{ReleaseId, RevisionId, Round};
 use baton_base::limits::REASON_BYTES_MAX;
@@ -11,19 +11,19 @@ use baton_base::text;
 use baton_base::time::Instant;
 use baton_spec::service::ServiceSpec;
 
-use super::ailment::Ailment;
 use super::hooks::HookRun;
-use super::output::{Balance, ControllerOutput, ServiceAction};
-use super::visit::Visitor;
-use super::workers::{WorkerHealth, WorkerRelapses};
+use super::output::{BalancerInstruction, ControllerOutput, ServiceAction};
+use super::probe_failure::ProbeState;
+use super::visit::InstanceVisits;
+use super::workers::{RecurringWorkerFailures, WorkerHealth};
 
 /// Instance of a service.
 #[derive(Debug)]
 pub(super) struct Instance {
     pub(super) slot: Slot,
-    pub(super) process: Process,
+    pub(super) process: InstanceProcess,
     pub(super) restart: RestartPolicy,
-    pub(super) ailment: Ailment,
+    pub(super) probe_state: ProbeState,
     /// Cause of the last end since baton's own start of the process, after which its supervisor has started it again.
     crash: Option<String>,
     /// Start of a series of successful probes that a rollback has accepted as proof.
@@ -40,24 +40,24 @@ pub(super) struct Instance {
     /// Warning that another program has the port of the process.
     pub(super) foreign_port: Option<String>,
     /// Last instruction to the balancer, and the last round in which a leader had asked before it.
-    pub(super) balance: Option<(Balance, Round)>,
+    pub(super) instruction: Option<(BalancerInstruction, Round)>,
     /// Time of that instruction, or the end of its hook.
-    pub(super) told_at: Instant,
+    pub(super) instructed_at: Instant,
     /// Weight that the balancer was told last.
     pub(super) weight: Weight,
     pub(super) hook: Option<HookRun>,
     pub(super) workers: WorkerHealth,
-    pub(super) worker_relapses: WorkerRelapses,
-    pub(super) visitor: Visitor,
+    pub(super) recurring_worker_failures: RecurringWorkerFailures,
+    pub(super) visits: InstanceVisits,
 }
 
 impl Instance {
-    pub(super) fn new(slot: Slot, process: Process) -> Self {
+    pub(super) fn new(slot: Slot, process: InstanceProcess) -> Self {
         Self {
             slot,
             process,
             restart: RestartPolicy::default(),
-            ailment: Ailment::default(),
+            probe_state: ProbeState::default(),
             proven_since: None,
             outdated: None,
             is_inherited: true,
@@ -65,27 +65,27 @@ impl Instance {
             overrides: Vec::new(),
             shortage: None,
             foreign_port: None,
-            balance: None,
-            told_at: Instant::ZERO,
+            instruction: None,
+            instructed_at: Instant::ZERO,
             weight: Weight::FULL,
             hook: None,
             workers: WorkerHealth::default(),
-            worker_relapses: WorkerRelapses::default(),
-            visitor: Visitor::default(),
+            recurring_worker_failures: RecurringWorkerFailures::default(),
+            visits: InstanceVisits::default(),
             crash: None,
         }
     }
 
-    /// Handles an event of the runtime. If the process `is_to_run`, its end is a failure.
-    pub(super) fn observe(&mut self, now: Instant, event: &ServiceEvent, is_to_run: bool) {
-        let corrected = self.visitor.observe(event);
+    /// Handles an event of the runtime. If the process `should_run`, its end is a failure.
+    pub(super) fn observe(&mut self, now: Instant, event: &ServiceEvent, should_run: bool) {
+        let corrected = self.visits.observe(event);
         let event = corrected.as_ref().unwrap_or(event);
         let was_running = self.process.release().is_some();
-        if matches!(self.process, Process::Starting { .. }) {
+        if matches!(self.process, InstanceProcess::Starting { .. }) {
             (self.is_inherited, self.crash) = (false, None);
         }
         self.process.observe(now, event);
-        self.ailment.observe(now, event);
+        self.probe_state.observe(now, event);
         match event {
             // The log shortens the text in the same way. Otherwise it would be proposed again and again.
             ServiceEvent::Outdated(changed) => {
@@ -102,14 +102,14 @@ impl Instance {
                 self.crash = Some(reason.clone())
             }
             ServiceEvent::Memory(shortage) => self.shortage = *shortage,
-            ServiceEvent::HookEnded(result) => self.hook_ended(now, result),
+            ServiceEvent::HookEnded(result) => self.on_hook_ended(now, result),
             ServiceEvent::GivenUp { .. } => self.restart.give_up(),
             ServiceEvent::Exited { .. } | ServiceEvent::StartFailed { .. }
-                if was_running && is_to_run =>
+                if was_running && should_run =>
             {
-                self.restart.ended(now);
+                self.restart.record_exit(now);
             }
-            ServiceEvent::Probed(Ok(())) if is_to_run => self.restart.reset(),
+            ServiceEvent::Probed(Ok(())) if should_run => self.restart.reset(),
             _ => {}
         }
     }
@@ -125,30 +125,30 @@ impl Instance {
     }
 
     /// Says why the process has missed its deadline. At that moment, one that crashes again and again may just have been started.
-    pub(super) fn why_late(&self) -> String {
+    pub(super) fn timeout_reason(&self) -> String {
         match &self.crash {
-            Some(reason) if self.process.is_unseen() => format!("it does not stay up: {reason}"),
-            Some(reason) if *reason != self.process.complaint() => {
-                format!("{}. Earlier, {reason}", self.process.complaint())
+            Some(reason) if self.process.is_unprobed() => format!("it does not stay up: {reason}"),
+            Some(reason) if *reason != self.process.unready_reason() => {
+                format!("{}. Earlier, {reason}", self.process.unready_reason())
             }
-            _ => self.process.complaint(),
+            _ => self.process.unready_reason(),
         }
     }
 
     /// Returns whether a process runs that may have another configuration than the server has now.
     pub(super) fn may_be_outdated(&self) -> bool {
-        matches!(self.process, Process::Running { .. })
+        matches!(self.process, InstanceProcess::Running { .. })
             && (self.is_inherited || self.outdated.is_some())
     }
 
     /// Records a start of `release` if no process runs and its restart is due, and returns whether it did.
-    pub(super) fn starts(&mut self, now: Instant, release: ReleaseId) -> bool {
-        let is_due = matches!(self.process, Process::Stopped { .. })
+    pub(super) fn try_start(&mut self, now: Instant, release: ReleaseId) -> bool {
+        let is_due = matches!(self.process, InstanceProcess::Stopped { .. })
             && !self.restart.is_given_up()
-            && self.restart.due().is_none_or(|due| due <= now);
+            && self.restart.restart_at().is_none_or(|due| due <= now);
         if is_due {
-            self.restart.started();
-            self.process = Process::Starting { release };
+            self.restart.record_start();
+            self.process = InstanceProcess::Starting { release };
         }
         is_due
     }
@@ -159,43 +159,43 @@ impl Instance {
     }
 
     /// Returns the definition of the release that runs.
-    pub(super) fn spec<'a>(&self, library: &'a ReleaseManager) -> Option<&'a ServiceSpec> {
-        library.service(self.process.release()?)
+    pub(super) fn spec<'a>(&self, release_manager: &'a ReleaseManager) -> Option<&'a ServiceSpec> {
+        release_manager.service(self.process.release()?)
     }
 
     /// Returns the status of an instance that is meant to run. `proven_at` is `None` while it is not ready.
-    pub(super) fn condition(&self, now: Instant, proven_at: Option<Instant>) -> Condition {
+    pub(super) fn condition(&self, now: Instant, proven_at: Option<Instant>) -> ServiceCondition {
         match (&self.process, proven_at) {
-            (Process::SwitchedOff { reason }, _) => {
-                Condition::SwitchedOff { reason: reason.clone() }
+            (InstanceProcess::SwitchedOff { reason }, _) => {
+                ServiceCondition::SwitchedOff { reason: reason.clone() }
             }
-            (Process::Stopped { .. }, _) if self.restart.is_given_up() => {
-                Condition::Dead { reason: self.process.complaint() }
+            (InstanceProcess::Stopped { .. }, _) if self.restart.is_given_up() => {
+                ServiceCondition::Dead { reason: self.process.unready_reason() }
             }
-            (_, Some(proven_at)) if now >= proven_at => Condition::Available,
-            (_, Some(_)) => Condition::Settling,
-            (process, None) if process.is_unseen() => Condition::Unseen,
-            (process, None) => Condition::Unready { reason: process.complaint() },
+            (_, Some(proven_at)) if now >= proven_at => ServiceCondition::Available,
+            (_, Some(_)) => ServiceCondition::Settling,
+            (process, None) if process.is_unprobed() => ServiceCondition::Unseen,
+            (process, None) => ServiceCondition::Unready { reason: process.unready_reason() },
         }
     }
 
     /// Returns whether this was the last instruction to the balancers.
-    pub(super) fn is_told(&self, balance: &Balance) -> bool {
-        self.balance.as_ref().is_some_and(|(told, _)| told == balance)
+    pub(super) fn is_instructed(&self, instruction: &BalancerInstruction) -> bool {
+        self.instruction.as_ref().is_some_and(|(last, _)| last == instruction)
     }
 
     /// Records an instruction to the balancers, and returns the output for it if it is new.
-    pub(super) fn tell(
+    pub(super) fn instruct(
         &mut self,
         now: Instant,
         round: Round,
-        balance: Balance,
+        instruction: BalancerInstruction,
     ) -> Option<ControllerOutput> {
-        if self.is_told(&balance) {
+        if self.is_instructed(&instruction) {
             return None;
         }
-        (self.balance, self.told_at) = (Some((balance.clone(), round)), now);
-        Some(self.action(ServiceAction::Balance(balance)))
+        (self.instruction, self.instructed_at) = (Some((instruction.clone(), round)), now);
+        Some(self.action(ServiceAction::Balance(instruction)))
     }
 
     /// Returns the output for an action on this instance.
@@ -205,9 +205,9 @@ impl Instance {
 }
 
 #[test]
-fn a_process_that_was_just_started_again_is_late_because_of_its_crash() {
+fn timeout_reason_names_the_crash_of_a_restarted_process() {
     let (now, release) = (Instant::ZERO, ReleaseId([1; 32]));
-    let mut instance = Instance::new(Slot::First, Process::Unknown);
+    let mut instance = Instance::new(Slot::First, InstanceProcess::Unknown);
     for event in [
         ServiceEvent::Started { release },
         ServiceEvent::Ending { reason: "code 1".to_owned() },
@@ -215,8 +215,8 @@ fn a_process_that_was_just_started_again_is_late_because_of_its_crash() {
     ] {
         instance.observe(now, &event, true);
     }
-    assert_eq!(instance.why_late(), "it does not stay up: code 1");
-    instance.process = Process::Starting { release };
+    assert_eq!(instance.timeout_reason(), "it does not stay up: code 1");
+    instance.process = InstanceProcess::Starting { release };
     instance.observe(now, &ServiceEvent::Started { release }, true);
-    assert_eq!(instance.why_late(), "no answer to a probe yet");
+    assert_eq!(instance.timeout_reason(), "no answer to a probe yet");
 }

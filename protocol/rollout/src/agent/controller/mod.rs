@@ -15,7 +15,6 @@
 //!   before and after its time in service; `assets`: static files of two releases; `workers`: processes without requests;
 //!   `files`: releases without a process; `settings`: revisions of the group's settings; `vacancy`: a new port, or the end in the group
 
-pub(crate) mod ailment;
 mod assets;
 pub mod assignment;
 mod catch_up;
@@ -26,6 +25,7 @@ mod hooks;
 mod instance;
 pub mod output;
 pub(crate) mod permit;
+pub(crate) mod probe_failure;
 mod readiness;
 mod replacement;
 mod settings;
@@ -48,9 +48,9 @@ use crate::agent::journal::Journal;
 use crate::agent::releases::ReleaseManager;
 use crate::agent::report::{CrashReport, FilesReport, NOTES_MAX};
 use crate::agent::service::ProbeFailure;
-use crate::agent::service::{Process, ServiceEvent};
-use crate::fleet::command::Command;
-use crate::fleet::group::Standing;
+use crate::agent::service::{InstanceProcess, ServiceEvent};
+use crate::cluster::command::ClusterCommand;
+use crate::cluster::group::MemberState;
 use crate::slot::Slot;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{
@@ -63,20 +63,20 @@ use baton_base::time::Instant;
 use baton_spec::service::ServiceSpec;
 
 use assets::AssetExchange;
-pub use assignment::{Access, Assignment, HeldPermit};
+pub use assignment::{Assignment, HeldPermit, VariableAccess};
 use drain::Drain;
 use instance::Instance;
-pub use output::{Balance, ControllerOutput, ServiceAction, TrafficHook};
-use permit::ECHO_MAX;
-use readiness::start_deadline;
+pub use output::{BalancerInstruction, ControllerOutput, ServiceAction, TrafficHook};
+use permit::ECHO_TIMEOUT;
+use readiness::start_timeout;
 use spare::SpareState;
 use state::{AfterRecording, ServiceState};
-use visit::Visits;
-use withdrawal::Usage;
+use visit::ServiceVisits;
+use withdrawal::ServiceUsage;
 
 /// External state that the controller needs.
 #[derive(Clone, Copy, Debug)]
-pub struct Context<'a> {
+pub struct ControllerContext<'a> {
     /// Current time.
     pub now: Instant,
     /// Incarnation of the node, once the log has confirmed it.
@@ -86,7 +86,7 @@ pub struct Context<'a> {
     /// Last round in which a leader asked this node.
     pub round: Round,
     /// Releases on this node, with their service definitions.
-    pub library: &'a ReleaseManager,
+    pub release_manager: &'a ReleaseManager,
 }
 
 /// Controller of one service on this node.
@@ -116,7 +116,7 @@ pub struct ServiceController {
     repeat_at: Instant,
     wake_at: Option<Instant>,
     /// Use of the service that the node's maintenance allows.
-    usage: Usage,
+    usage: ServiceUsage,
     /// Drain for the maintenance.
     withdrawal: Option<Drain>,
     /// When the deadline of the current step was first seen to have passed.
@@ -130,9 +130,9 @@ pub struct ServiceController {
     /// Whether a balancer asks only for the whole server, and so cannot tell the slots apart.
     is_checked_as_whole: bool,
     files: FilesReport,
-    visits: Visits,
+    visits: ServiceVisits,
     /// End of the time that the process which was started last has to get ready.
-    starts_until: Instant,
+    ready_deadline: Instant,
     /// Whether the machine shuts down. No step succeeds then, and no release is to blame for that.
     is_shutting_down: bool,
     /// Number of journals that are not on disk yet.
@@ -148,9 +148,9 @@ impl ServiceController {
         group: GroupName,
         assignment: Assignment,
         journal: Journal,
-        processes: [Process; 2],
+        processes: [InstanceProcess; 2],
         nonce: Nonce,
-        usage: Usage,
+        usage: ServiceUsage,
     ) -> Self {
         let journal = match assignment.side_by_side {
             Some(_) => journal,
@@ -174,7 +174,7 @@ impl ServiceController {
             handed_back: None,
             repeat_at: Instant::ZERO,
             wake_at: None,
-            usage: if usage == Usage::InUse { usage } else { Usage::Undecided },
+            usage: if usage == ServiceUsage::InUse { usage } else { ServiceUsage::Undecided },
             withdrawal: None,
             overdue: None,
             left_open: 0,
@@ -183,26 +183,26 @@ impl ServiceController {
             is_half_given_back: false,
             is_checked_as_whole: false,
             files: FilesReport::default(),
-            visits: Visits::default(),
-            starts_until: Instant::ZERO,
+            visits: ServiceVisits::default(),
+            ready_deadline: Instant::ZERO,
             is_shutting_down: false,
             writes: 0,
             nonce,
             outputs: VecDeque::new(),
         };
         controller.restore_weight();
-        controller.tell_roles();
+        controller.announce_roles();
         // While an agent-check is down, the balancer keeps its last answer. If that may have been a drain, nothing is
         // sent until the process is known: the permit may be closed by now, and a wrong guess would take a working
         // service out.
-        if controller.journal.begun().is_none() {
-            controller.tell_balancer(Instant::ZERO, Round::default(), Balance::Up);
+        if controller.journal.begun_permit().is_none() {
+            controller.instruct_balancer(Instant::ZERO, Round::default(), BalancerInstruction::Up);
         }
         controller
     }
 
     /// Returns the process of each slot, when the node leaves the group.
-    pub fn into_processes(self) -> [Process; 2] {
+    pub fn into_processes(self) -> [InstanceProcess; 2] {
         match self.active.slot {
             Slot::First => [self.active.process, self.spare.process],
             Slot::Second => [self.spare.process, self.active.process],
@@ -210,78 +210,83 @@ impl ServiceController {
     }
 
     /// Handles a new assignment.
-    pub fn assign(&mut self, at: Context<'_>, assignment: Assignment) {
+    pub fn assign(&mut self, context: ControllerContext<'_>, assignment: Assignment) {
         // New members need no permit, so only a new or resumed rollout revives their dead service.
-        if assignment.attempt > self.assignment.attempt && assignment.standing == Standing::New {
+        if assignment.attempt > self.assignment.attempt
+            && assignment.member_state == MemberState::New
+        {
             self.active.restart.reset();
         }
         if assignment.attempt > self.assignment.attempt {
             self.spare.restart.reset();
-            self.active.visitor.forgive();
-            self.spare.visitor.forgive();
+            self.active.visits.clear_failure();
+            self.spare.visits.clear_failure();
         }
         // A rollback asks for a shorter proof. Its end must not make the last servers unavailable again.
-        if self.assignment.min_healthy < assignment.min_healthy && self.assignment.goes_back {
-            self.active.proven_since = self
-                .installed_ready_since()
-                .filter(|it| at.now.since(*it) >= self.assignment.min_healthy);
+        if self.assignment.min_healthy < assignment.min_healthy && self.assignment.is_rollback {
+            self.active.proven_since = self.installed_ready_since().filter(|ready_since| {
+                context.now.since(*ready_since) >= self.assignment.min_healthy
+            });
         }
         if assignment.last_rollout != self.assignment.last_rollout {
             self.notes = None;
             self.forget_visits();
         }
         self.assignment = assignment;
-        self.advance(at);
+        self.advance(context);
     }
 
     /// Handles an event of the runtime.
-    pub fn observe(&mut self, at: Context<'_>, slot: Slot, event: &ServiceEvent) {
-        self.suspect(at);
+    pub fn observe(&mut self, context: ControllerContext<'_>, slot: Slot, event: &ServiceEvent) {
+        self.expire_readiness(context);
         self.is_shutting_down |=
             matches!(event, ServiceEvent::Probed(Err(ProbeFailure::ShuttingDown)))
                 && !mutant::active(Mutant::ShutdownBlamed);
         match (&mut self.state, event) {
             (_, ServiceEvent::AssetsShared(release, result)) => {
-                self.assets_shared(at.now, *release, result)
+                self.on_assets_shared(context.now, *release, result)
             }
-            (_, ServiceEvent::Visited(number, tour)) => self.visited(at, slot, *number, tour),
-            (_, ServiceEvent::Note(note)) => self.note(note),
-            (_, ServiceEvent::CheckedAsWhole(is_so)) => self.is_checked_as_whole = *is_so,
-            (_, ServiceEvent::HalfGivenBack(is_so)) => self.is_half_given_back = *is_so,
+            (_, ServiceEvent::Visited(number, tour)) => {
+                self.on_visited(context, slot, *number, tour)
+            }
+            (_, ServiceEvent::Note(note)) => self.add_note(note),
+            (_, ServiceEvent::CheckedAsWhole(value)) => self.is_checked_as_whole = *value,
+            (_, ServiceEvent::HalfGivenBack(value)) => self.is_half_given_back = *value,
             (_, ServiceEvent::StartedWith(_) | ServiceEvent::Overrides(_)) => {
-                self.recall(slot, event)
+                self.replay_settings_event(slot, event)
             }
             (step, ServiceEvent::Workers(state)) => {
                 let is_new_start = matches!(step, ServiceState::Probing { .. });
                 let instance =
                     if slot == self.active.slot { &mut self.active } else { &mut self.spare };
-                instance.workers.observe(at.now, state, self.assignment.min_healthy);
+                instance.workers.observe(context.now, state, self.assignment.min_healthy);
                 match is_new_start {
-                    true => instance.worker_relapses = Default::default(),
-                    false => instance.worker_relapses.observe(at.now, state),
+                    true => instance.recurring_worker_failures = Default::default(),
+                    false => instance.recurring_worker_failures.observe(context.now, state),
                 }
             }
-            _ if slot != self.active.slot => self.observe_spare(at.now, event),
+            _ if slot != self.active.slot => self.observe_spare(context.now, event),
             (ServiceState::Draining(drain), ServiceEvent::Connections(count)) => {
-                drain.count(*count)
+                drain.record_connections(*count)
             }
             (_, ServiceEvent::Connections(count)) => {
                 if let Some(withdrawal) = &mut self.withdrawal {
-                    withdrawal.count(*count);
+                    withdrawal.record_connections(*count);
                 }
             }
             _ => {
                 if let ServiceEvent::Started { release } = event {
-                    self.starts_until = at.now.after(start_deadline(at.library.service(*release)));
+                    self.ready_deadline =
+                        context.now.after(start_timeout(context.release_manager.service(*release)));
                 }
                 self.count_crash(event);
-                self.active.observe(at.now, event, self.state.is_to_run());
+                self.active.observe(context.now, event, self.state.should_run());
             }
         }
-        self.advance(at);
+        self.advance(context);
     }
 
-    fn note(&mut self, note: &str) {
+    fn add_note(&mut self, note: &str) {
         let Some(rollout) = self.assignment.last_rollout else { return };
         let mut notes = self.notes.take().filter(|(of, _)| *of == rollout).unwrap_or_default().1;
         if notes.len() < NOTES_MAX {
@@ -296,27 +301,28 @@ impl ServiceController {
     }
 
     /// Continues once the oldest pending journal is on disk.
-    pub fn persisted(&mut self, at: Context<'_>) {
+    pub fn on_persisted(&mut self, context: ControllerContext<'_>) {
         self.writes = self.writes.saturating_sub(1);
         if let ServiceState::Recording(after) = self.state
             && self.writes == 0
         {
             match after {
-                AfterRecording::Ask | AfterRecording::Adopt => self.enter(ServiceState::Steady),
-                AfterRecording::Move { asked_at, untouched }
-                    if at.now.since(asked_at) > ECHO_MAX && !mutant::active(Mutant::LateEcho) =>
+                AfterRecording::Request | AfterRecording::Adopt => self.enter(ServiceState::Steady),
+                AfterRecording::Move { requested_at: asked_at, untouched }
+                    if context.now.since(asked_at) > ECHO_TIMEOUT
+                        && !mutant::active(Mutant::LateEcho) =>
                 {
-                    self.come_too_late(at, untouched);
+                    self.retry_after_late_echo(context, untouched);
                 }
                 AfterRecording::Move { .. } => {
                     failpoint::reach(Failpoint::BegunRecorded);
-                    self.move_on(at);
+                    self.continue_replacement(context);
                 }
                 AfterRecording::Start => self.start(),
-                AfterRecording::Shift => self.shifted(at),
+                AfterRecording::Shift => self.on_shifted(context),
             }
         }
-        self.advance(at);
+        self.advance(context);
     }
 
     /// Returns the next output.
@@ -325,13 +331,13 @@ impl ServiceController {
     }
 
     /// Returns releases that must stay on disk for this controller.
-    pub fn needs(&self) -> impl Iterator<Item = ReleaseId> {
+    pub fn needed_releases(&self) -> impl Iterator<Item = ReleaseId> {
         let held = self.assignment.held.as_ref().map(|held| held.release);
         let all = [self.journal.installed, self.active.process.release(), self.target, held];
         all.into_iter()
             .chain([
                 self.assignment.installable,
-                self.assignment.wanted,
+                self.assignment.catch_up_release,
                 self.spare.process.release(),
             ])
             .flatten()
@@ -342,15 +348,15 @@ impl ServiceController {
     }
 
     /// Returns the definition of the target.
-    fn spec<'a>(&self, library: &'a ReleaseManager) -> Option<&'a ServiceSpec> {
-        library.service(self.target?)
+    fn target_spec<'a>(&self, release_manager: &'a ReleaseManager) -> Option<&'a ServiceSpec> {
+        release_manager.service(self.target?)
     }
 
-    fn service(&mut self, action: ServiceAction) {
+    fn act_on_active(&mut self, action: ServiceAction) {
         self.outputs.push_back(self.active.action(action));
     }
 
-    fn propose(&mut self, command: Command) {
+    fn propose(&mut self, command: ClusterCommand) {
         self.outputs.push_back(ControllerOutput::Propose(command));
     }
 

@@ -1,21 +1,21 @@
 //! Outputs of a service controller.
 
 use crate::agent::journal::Journal;
-use crate::agent::visit::VisitOrder;
-use crate::fleet::canary::Weight;
-use crate::fleet::command::Command;
+use crate::agent::visit::VisitRequest;
+use crate::cluster::canary::Weight;
+use crate::cluster::command::ClusterCommand;
 use crate::slot::Slot;
 use baton_base::id::ReleaseId;
 
 /// Outputs of a service controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControllerOutput {
-    /// Journal to write to disk. Answered by [`persisted`](super::ServiceController::persisted).
+    /// Journal to write to disk. Answered by [`persisted`](super::ServiceController::on_persisted).
     Persist(Journal),
     /// Action for the runtime of one slot.
     Service(Slot, ServiceAction),
     /// Command for the leader. It may be lost or refused silently, and is repeated.
-    Propose(Command),
+    Propose(ClusterCommand),
 }
 
 /// Actions of the runtime for one service.
@@ -30,8 +30,8 @@ pub enum ServiceAction {
     /// replaces a process in one step may leave it running until then.
     Stop,
     /// Instruct the load balancer. Not answered.
-    Balance(Balance),
-    /// Set the weight with which the balancer sends while it is told [`Balance::Up`]. At first it is full. Not answered.
+    Balance(BalancerInstruction),
+    /// Set the weight with which the balancer sends while it is told [`BalancerInstruction::Up`]. At first it is full. Not answered.
     SetWeight(Weight),
     /// Run a command of the node's configuration. Answered by `HookEnded`.
     RunHook(TrafficHook),
@@ -60,7 +60,7 @@ pub enum ServiceAction {
     /// Say whether this is the active one of two slots. The group's link and its workers follow that one.
     SetActive(bool),
     /// Ask the instance for its pages. Answered by `Visited`.
-    Visit(VisitOrder),
+    Visit(VisitRequest),
 }
 
 /// Command of the administrator that changes the traffic to a service.
@@ -74,7 +74,7 @@ pub enum TrafficHook {
 
 /// Instructions for a balancer about one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Balance {
+pub enum BalancerInstruction {
     /// Send requests.
     Up,
     /// Send no new requests; running ones may end.

@@ -7,143 +7,160 @@ use core::time::Duration;
 
 use crate::agent::journal::JournalStep;
 use crate::agent::releases::ReleaseManager;
-use crate::agent::service::Process;
-use crate::fleet::command::{CloseProof, Command};
-use crate::fleet::permit::PermitPhase;
+use crate::agent::service::InstanceProcess;
+use crate::cluster::command::{CloseProof, ClusterCommand};
+use crate::cluster::permit::PermitPhase;
 use baton_base::backoff::Backoff;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::{Incarnation, Nonce, PermitId};
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
-use super::assignment::{Access, HeldPermit};
+use super::assignment::{HeldPermit, VariableAccess};
 use super::readiness::stop_timeout;
 use super::state::{AfterRecording, ServiceState};
-use super::timing::REPEAT;
-use super::{Context, ServiceController};
+use super::timing::REPEAT_INTERVAL;
+use super::{ControllerContext, ServiceController};
 
 /// Pauses before a request that the leader rejected is repeated. The leader may be the last to apply a grant: most
 /// voters must have it on disk, and the leader's own disk may be the slowest.
-pub(in crate::agent) const REJECTIONS: Backoff = Backoff::new(Duration::from_millis(20), REPEAT);
+pub(in crate::agent) const REJECTION_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(20), REPEAT_INTERVAL);
 
 /// Maximum age of a request to begin when its echo comes. A later echo starts nothing.
-pub(crate) const ECHO_MAX: Duration = Duration::from_secs(5);
+pub(crate) const ECHO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a holder that has moved nothing asks to begin before it hands its permit back. Otherwise holders could wait
 /// for each other forever, for example when the cap has fallen below the open permits.
-pub(in crate::agent) const ASKS_FOR: Duration = Duration::from_secs(10);
+pub(in crate::agent) const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ServiceController {
     /// Takes the next step under a permit, if nothing was moved in this incarnation.
-    pub(super) fn evaluate(&mut self, at: Context<'_>, held: &HeldPermit) {
-        self.keep_running(at); // until it may move, however long that takes
-        let untouched = self.is_untouched(at, held) || mutant::active(Mutant::MoveForgotten);
-        let is_there = self.active.process.ready_since(held.release).is_some()
+    pub(super) fn advance_permit(&mut self, context: ControllerContext<'_>, held: &HeldPermit) {
+        self.keep_running(context); // until it may move, however long that takes
+        let untouched = self.is_untouched(context, held) || mutant::active(Mutant::MoveForgotten);
+        let is_up_to_date = self.active.process.ready_since(held.release).is_some()
             && !held.restart
             && !self.runs_other_settings(&self.active);
-        let is_off = matches!(self.active.process, Process::SwitchedOff { .. });
+        let is_off = matches!(self.active.process, InstanceProcess::SwitchedOff { .. });
         // A repair may take long, and another server can use the permit meanwhile.
-        let nothing_to_do =
-            is_there || is_off || !held.may_start || at.library.is_damaged(held.release);
+        let nothing_to_do = is_up_to_date
+            || is_off
+            || !held.may_start
+            || context.release_manager.is_damaged(held.release);
         // Once "never began" was proposed it must stay true, as the proposal may arrive late. The log refuses it in a
         // new incarnation, as it names the old one.
         let handed_back = self.handed_back == Some(held.id);
         if handed_back || (untouched && nothing_to_do) {
-            return self.close_unbegun(at, held.id);
+            return self.close_never_begun(context, held.id);
         }
         // While the process is unknown, an earlier incarnation may still be stopping it.
-        let known = self.active.process != Process::Unknown;
+        let known = self.active.process != InstanceProcess::Unknown;
         let may_ask = known
-            && at.library.is_startable(held.release)
-            && self.assignment.access == Access::Open
+            && context.release_manager.is_startable(held.release)
+            && self.assignment.access == VariableAccess::Open
             && !self.awaits_port_of_files();
-        let Some(incarnation) = at.incarnation.filter(|_| may_ask) else { return };
-        let has_visited = !untouched || self.has_visited_old(at, held);
+        let Some(incarnation) = context.incarnation.filter(|_| may_ask) else { return };
+        let has_visited = !untouched || self.has_visited_old(context, held);
         if untouched && self.journal.step != JournalStep::Asked(held.id, incarnation) {
             // Without this record, a crash after `Begin` would leave a journal that cannot tell whether anything was
             // moved. The permit could then never be handed back.
-            self.record_question(held.id, incarnation);
+            self.record_request(held.id, incarnation);
             if !mutant::active(Mutant::AskBeforePersist) {
                 return;
             }
         }
         if has_visited {
-            self.ask(at, held, at.now);
+            self.start_request(context, held, context.now);
         }
     }
 
     /// Whether nothing was moved under this permit, in any incarnation. If an earlier one has begun it, a journal
     /// without a move is not enough, as an older disk may have been restored. The journal must then record a question
     /// of that incarnation or a later one, and the installed release must run.
-    fn is_untouched(&self, at: Context<'_>, held: &HeldPermit) -> bool {
+    fn is_untouched(&self, context: ControllerContext<'_>, held: &HeldPermit) -> bool {
         match (self.journal.step, held.phase) {
             (JournalStep::Begun(permit), _) if permit == held.id => false,
             (_, PermitPhase::Granted) => true,
             (JournalStep::Asked(permit, asked_in), PermitPhase::Begun { incarnation, .. }) => {
-                let present = Some(asked_in) == at.incarnation;
+                let is_current = Some(asked_in) == context.incarnation;
                 let runs = self.active.process.release() == self.journal.installed;
-                permit == held.id && (present || (incarnation <= asked_in && runs))
+                permit == held.id && (is_current || (incarnation <= asked_in && runs))
             }
             (JournalStep::Nothing | JournalStep::Begun(_), PermitPhase::Begun { .. }) => false,
         }
     }
 
-    fn record_question(&mut self, permit: PermitId, incarnation: Incarnation) {
+    fn record_request(&mut self, permit: PermitId, incarnation: Incarnation) {
         self.journal.step = JournalStep::Asked(permit, incarnation);
-        self.record(AfterRecording::Ask);
+        self.record(AfterRecording::Request);
     }
 
     /// Asks again, because the journal took so long to write that the echo is too old.
-    pub(super) fn come_too_late(&mut self, at: Context<'_>, untouched: bool) {
+    pub(super) fn retry_after_late_echo(
+        &mut self,
+        context: ControllerContext<'_>,
+        untouched: bool,
+    ) {
         self.enter(ServiceState::Steady);
         if let (Some(permit), Some(incarnation), true) =
-            (self.journal.begun(), at.incarnation, untouched)
+            (self.journal.begun_permit(), context.incarnation, untouched)
         {
-            self.record_question(permit, incarnation);
+            self.record_request(permit, incarnation);
         }
     }
 
     /// Keeps the service running until the question is on disk.
-    pub(super) fn recording_question(&mut self, at: Context<'_>) {
-        self.follow_readiness(at);
-        self.keep_running(at);
+    pub(super) fn advance_recording_request(&mut self, context: ControllerContext<'_>) {
+        self.follow_readiness(context);
+        self.keep_running(context);
     }
 
-    fn close_unbegun(&mut self, at: Context<'_>, permit: PermitId) {
+    fn close_never_begun(&mut self, context: ControllerContext<'_>, permit: PermitId) {
         self.enter(ServiceState::Steady);
-        let Some(incarnation) = at.incarnation else { return };
-        if self.repeat_due(at.now) {
+        let Some(incarnation) = context.incarnation else { return };
+        if self.take_repeat(context.now) {
             self.handed_back = Some(permit);
-            self.propose(Command::Close { permit, incarnation, proof: CloseProof::NeverBegan });
+            self.propose(ClusterCommand::Close {
+                permit,
+                incarnation,
+                proof: CloseProof::NeverBegan,
+            });
         }
     }
 
     /// Gives the permit back once the service is proven to serve, whatever an earlier incarnation has begun. Otherwise
     /// two holders could wait for each other.
-    fn close_serving(&mut self, at: Context<'_>, incarnation: Incarnation, held: &HeldPermit) {
-        let proven = self.serves_from(at.library).is_some_and(|proven| proven <= at.now);
+    fn close_serving(
+        &mut self,
+        context: ControllerContext<'_>,
+        incarnation: Incarnation,
+        held: &HeldPermit,
+    ) {
+        let proven =
+            self.serves_from(context.release_manager).is_some_and(|proven| proven <= context.now);
         let (Some(release), PermitPhase::Begun { nonce, .. }) =
             (self.journal.installed, held.phase)
         else {
             return;
         };
-        if proven && self.repeat_due(at.now) {
+        if proven && self.take_repeat(context.now) {
             let (permit, proof) = (held.id, CloseProof::Serves { release, begun: nonce });
-            self.propose(Command::Close { permit, incarnation, proof });
+            self.propose(ClusterCommand::Close { permit, incarnation, proof });
         }
     }
 
     /// Returns when the installed release is proven to serve. A stop that an earlier incarnation has requested must
     /// have had time to take effect.
-    pub(super) fn serves_from(&self, library: &ReleaseManager) -> Option<Instant> {
-        let spec = self.journal.installed.and_then(|release| library.service(release));
+    pub(super) fn serves_from(&self, release_manager: &ReleaseManager) -> Option<Instant> {
+        let spec = self.journal.installed.and_then(|release| release_manager.service(release));
         let ready = self.installed_ready_since()?;
         Some(self.proven_at(ready, spec).max(ready.after(stop_timeout(spec))))
     }
 
     /// Asks to begin, with a higher nonce than any before. The log refuses a lower one, so that a late copy of this
     /// request cannot replace it.
-    fn ask(&mut self, at: Context<'_>, held: &HeldPermit, first: Instant) {
+    fn start_request(&mut self, context: ControllerContext<'_>, held: &HeldPermit, first: Instant) {
         failpoint::reach(Failpoint::Granted);
         let newest = match held.phase {
             PermitPhase::Begun { nonce, .. } => nonce,
@@ -151,79 +168,99 @@ impl ServiceController {
         };
         let nonce = self.nonce.max(newest).next();
         self.nonce = nonce;
-        self.enter(ServiceState::Asking {
+        self.enter(ServiceState::Requesting {
             permit: held.id,
             nonce,
             first,
-            since: at.now,
-            again_at: at.now,
-            rejections: REJECTIONS,
+            since: context.now,
+            retry_at: context.now,
+            rejections: REJECTION_BACKOFF,
         });
         if mutant::active(Mutant::BeginWithoutEcho) {
-            return self.record_begun(at, held.id, at.now);
+            return self.record_begun(context, held.id, context.now);
         }
-        self.advance(at);
+        self.advance(context);
     }
 
-    pub(super) fn asking(&mut self, at: Context<'_>) {
-        let ServiceState::Asking { permit, nonce, first, since, again_at, rejections } = self.state
+    pub(super) fn advance_request(&mut self, context: ControllerContext<'_>) {
+        let ServiceState::Requesting {
+            permit,
+            nonce,
+            first,
+            since,
+            retry_at: again_at,
+            rejections,
+        } = self.state
         else {
             return;
         };
-        self.follow_readiness(at);
+        self.follow_readiness(context);
         // The same update may close this permit and bring another one.
         let Some(held) = self.assignment.held.clone().filter(|held| held.id == permit) else {
             self.enter(ServiceState::Steady);
-            return self.advance(at);
+            return self.advance(context);
         };
-        let Some(incarnation) = at.incarnation else { return };
+        let Some(incarnation) = context.incarnation else { return };
         // `Begin` was committed on the evidence of its time. An old echo, or that of an earlier request, says nothing
         // about the other servers now.
-        let in_time = at.now.since(since) <= ECHO_MAX || mutant::active(Mutant::LateEcho);
+        let in_time = context.now.since(since) <= ECHO_TIMEOUT || mutant::active(Mutant::LateEcho);
         if in_time && held.phase == (PermitPhase::Begun { incarnation, nonce }) {
-            return self.record_begun(at, held.id, since);
+            return self.record_begun(context, held.id, since);
         }
-        let is_off = matches!(self.active.process, Process::SwitchedOff { .. });
-        if at.now.since(first) >= ASKS_FOR || is_off || !held.may_start {
-            if self.is_untouched(at, &held) {
-                return self.close_unbegun(at, held.id);
+        let is_off = matches!(self.active.process, InstanceProcess::SwitchedOff { .. });
+        if context.now.since(first) >= BEGIN_TIMEOUT || is_off || !held.may_start {
+            if self.is_untouched(context, &held) {
+                return self.close_never_begun(context, held.id);
             }
-            if self.installed_ready_since().is_some() && self.is_sent_to(at.now) {
-                return self.close_serving(at, incarnation, &held);
+            if self.installed_ready_since().is_some() && self.receives_traffic(context.now) {
+                return self.close_serving(context, incarnation, &held);
             }
         }
         if !in_time {
-            return self.ask(at, &held, first);
+            return self.start_request(context, &held, first);
         }
-        self.keep_running(at);
-        if at.now >= again_at {
-            let again_at = at.now.after(REPEAT);
-            self.enter(ServiceState::Asking { permit, nonce, first, since, again_at, rejections });
-            self.propose(Command::Begin { permit, incarnation, nonce });
+        self.keep_running(context);
+        if context.now >= again_at {
+            let retry_at = context.now.after(REPEAT_INTERVAL);
+            self.enter(ServiceState::Requesting {
+                permit,
+                nonce,
+                first,
+                since,
+                retry_at,
+                rejections,
+            });
+            self.propose(ClusterCommand::Begin { permit, incarnation, nonce });
         }
     }
 
     /// Repeats the request soon, as the leader rejected it.
-    pub fn not_taken(&mut self, at: Context<'_>) {
-        if let ServiceState::Asking { again_at, rejections, .. } = &mut self.state {
-            *again_at = at.now.after(rejections.fail()).min(*again_at);
+    pub fn on_rejected(&mut self, context: ControllerContext<'_>) {
+        if let ServiceState::Requesting { retry_at: again_at, rejections, .. } = &mut self.state {
+            *again_at = context.now.after(rejections.fail()).min(*again_at);
         }
-        self.advance(at);
+        self.advance(context);
     }
 
-    fn record_begun(&mut self, at: Context<'_>, permit: PermitId, asked_at: Instant) {
+    fn record_begun(
+        &mut self,
+        context: ControllerContext<'_>,
+        permit: PermitId,
+        requested_at: Instant,
+    ) {
         failpoint::reach(Failpoint::Begun);
-        let untouched = self.assignment.held.as_ref().is_some_and(|it| self.is_untouched(at, it));
-        if self.journal.begun() != Some(permit) {
+        let untouched =
+            self.assignment.held.as_ref().is_some_and(|it| self.is_untouched(context, it));
+        if self.journal.begun_permit() != Some(permit) {
             self.journal.old_front_page = self.old_front_page(permit);
         }
         self.journal.step = JournalStep::Begun(permit);
-        self.aim_at(self.assignment.held.as_ref().map(|held| held.release));
+        self.set_target(self.assignment.held.as_ref().map(|held| held.release));
         // The disk must have this before the first step. Otherwise a crash during the move would leave a journal that
         // says "nothing was moved", and the permit would close while the service is down.
-        self.record(AfterRecording::Move { asked_at, untouched });
+        self.record(AfterRecording::Move { requested_at, untouched });
         if mutant::active(Mutant::StepBeforePersist) {
-            self.move_on(at);
+            self.continue_replacement(context);
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use core::time::Duration;
 
-use crate::agent::balancer::Traffic;
-use crate::fleet::command::{CloseProof, Command};
-use crate::fleet::permit::PermitPhase;
+use crate::agent::balancer::InstanceTraffic;
+use crate::cluster::command::{CloseProof, ClusterCommand};
+use crate::cluster::permit::PermitPhase;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
 use baton_base::mutant::{self, Mutant};
@@ -12,12 +12,12 @@ use baton_base::time::Instant;
 use baton_spec::service::ServiceSpec;
 
 use super::drain::return_delay;
-use super::output::{Balance, ServiceAction, TrafficHook};
+use super::output::{BalancerInstruction, ServiceAction, TrafficHook};
 use super::state::ServiceState;
-use super::timing::{REPEAT, probe_time};
-use super::{Context, ServiceController};
+use super::timing::{REPEAT_INTERVAL, probe_time};
+use super::{ControllerContext, ServiceController};
 
-pub(super) fn start_deadline(spec: Option<&ServiceSpec>) -> Duration {
+pub(super) fn start_timeout(spec: Option<&ServiceSpec>) -> Duration {
     spec.map_or(Duration::from_secs(60), |spec| spec.ready.deadline)
 }
 
@@ -26,76 +26,81 @@ pub(super) fn stop_timeout(spec: Option<&ServiceSpec>) -> Duration {
 }
 
 impl ServiceController {
-    pub(super) fn probing(&mut self, at: Context<'_>, since: Instant) {
+    pub(super) fn advance_probing(&mut self, context: ControllerContext<'_>, since: Instant) {
         let Some(target) = self.target else { return };
         if self.active.process.release() != Some(target) {
-            return self.give_up(at, self.active.process.complaint());
+            return self.give_up(context, self.active.process.unready_reason());
         }
-        if mutant::active(Mutant::CloseUnproven) && self.repeat_due(at.now) {
-            return self.prove(at, target);
+        if mutant::active(Mutant::CloseUnproven) && self.take_repeat(context.now) {
+            return self.propose_close(context, target);
         }
-        if let Some(obstacle) = self.spare_obstacle(at).or_else(|| self.active.visitor.failure()) {
-            return self.give_up(at, obstacle);
+        if let Some(blocker) =
+            self.spare_drain_failure(context).or_else(|| self.active.visits.failure())
+        {
+            return self.give_up(context, blocker);
         }
-        let spec = self.spec(at.library);
-        let (deadline, look) = (since.after(start_deadline(spec)), probe_time(spec));
+        let spec = self.target_spec(context.release_manager);
+        let (deadline, probe_duration) = (since.after(start_timeout(spec)), probe_time(spec));
         let ready = self.active.process.ready_since(target);
         if ready.is_some() {
             // Tell the balancers before judging their traffic: their earlier state proves nothing.
-            self.tell_balancer(at.now, at.round, Balance::Up);
+            self.instruct_balancer(context.now, context.round, BalancerInstruction::Up);
         }
-        self.follow_relapse(at);
+        self.follow_relapse(context);
         // Only now, so that a worker never keeps a ready service out of use.
         if let Some(failure) = ready.and(self.active.workers.failure()) {
-            return self.give_up(at, failure);
+            return self.give_up(context, failure);
         }
-        let proven = ready.is_some_and(|ready| at.now >= self.proven_at(ready, spec))
+        let proven = ready.is_some_and(|ready| context.now >= self.proven_at(ready, spec))
             && !self.awaits_visit(&self.active)
-            && self.is_sent_to(at.now)
+            && self.receives_traffic(context.now)
             && self.active.workers.is_proven()
-            && self.is_spare_settled(at.now);
+            && self.is_spare_settled(context.now);
         self.enter(ServiceState::Probing { since, proven });
         match ready {
             Some(_) => {
                 self.overdue = None;
                 failpoint::reach(Failpoint::Ready);
-                if proven && self.repeat_due(at.now) {
+                if proven && self.take_repeat(context.now) {
                     failpoint::reach(Failpoint::Proven);
-                    self.prove(at, target);
+                    self.propose_close(context, target);
                 }
             }
-            None if self.is_over(at.now, deadline, look) => {
-                self.give_up(at, self.active.why_late())
+            None if self.has_timed_out(context.now, deadline, probe_duration) => {
+                self.give_up(context, self.active.timeout_reason())
             }
             None => {}
         }
     }
 
     /// Withdraws readiness if no probe has run for the time of two. One may be late on a busy machine.
-    pub(super) fn suspect(&mut self, at: Context<'_>) {
+    pub(super) fn expire_readiness(&mut self, context: ControllerContext<'_>) {
         for instance in [&mut self.active, &mut self.spare] {
-            let patience = probe_time(instance.spec(at.library)) * 2;
-            instance.process.suspect(at.now, patience);
+            let max_age = probe_time(instance.spec(context.release_manager)) * 2;
+            instance.process.expire_readiness(context.now, max_age);
         }
     }
 
     /// Returns when a service that is ready since `ready` is proven. If no node reads the balancer, `return_delay`
     /// must have passed since it was told to send: a service whose drain was called off has been ready all along.
     pub(super) fn proven_at(&self, ready: Instant, spec: Option<&ServiceSpec>) -> Instant {
-        let healthy = ready.max(self.active.visitor.passed_at()).after(self.assignment.min_healthy);
-        let is_unread = self
-            .traffic_update
-            .is_some_and(|(_, it)| it.to(self.active.slot) == Traffic::Unread(()));
+        let healthy = ready.max(self.active.visits.passed_at()).after(self.assignment.min_healthy);
+        let is_unread = self.traffic_update.is_some_and(|(_, update)| {
+            update.for_slot(self.active.slot) == InstanceTraffic::Unread(())
+        });
         if self.assignment.watched && !is_unread {
             return healthy;
         }
-        healthy.max(ready.max(self.active.told_at).after(return_delay(spec)))
+        healthy.max(ready.max(self.active.instructed_at).after(return_delay(spec)))
     }
 
     /// Whether all balancers that are read send to the service again, and its hook has put it into use.
-    pub(super) fn is_sent_to(&self, now: Instant) -> bool {
+    pub(super) fn receives_traffic(&self, now: Instant) -> bool {
         let is_seen = !self.assignment.watched
-            || matches!(self.traffic(&self.active, now), Traffic::Everywhere | Traffic::Unread(()))
+            || matches!(
+                self.traffic(&self.active, now),
+                InstanceTraffic::Everywhere | InstanceTraffic::Unread(())
+            )
             || mutant::active(Mutant::UnseenByBalancer);
         is_seen && !self.awaits_hook(&self.active, TrafficHook::AfterReady)
     }
@@ -104,15 +109,15 @@ impl ServiceController {
     pub(super) fn waits_for_balancer(&self, now: Instant) -> bool {
         let ready = self.target.and_then(|target| self.active.process.ready_since(target));
         let proven = ready.is_some_and(|ready| now >= ready.after(self.assignment.min_healthy));
-        proven && !self.is_sent_to(now)
+        proven && !self.receives_traffic(now)
     }
 
-    fn prove(&mut self, at: Context<'_>, release: ReleaseId) {
+    fn propose_close(&mut self, context: ControllerContext<'_>, release: ReleaseId) {
         let Some(held) = self.moving_under() else { return };
-        let Some(incarnation) = at.incarnation else { return };
+        let Some(incarnation) = context.incarnation else { return };
         let proof = match held.phase {
             // The drain failed, and the old process serves again.
-            PermitPhase::Begun { nonce: begun, .. } if self.is_to_start_anew() => {
+            PermitPhase::Begun { nonce: begun, .. } if self.needs_restart() => {
                 CloseProof::Serves { release, begun }
             }
             _ => {
@@ -120,48 +125,64 @@ impl ServiceController {
             }
         };
         let permit = held.id;
-        self.propose(Command::Close { permit, incarnation, proof });
+        self.propose(ClusterCommand::Close { permit, incarnation, proof });
     }
 
-    pub(super) fn give_up(&mut self, at: Context<'_>, reason: String) {
-        self.service(ServiceAction::WatchConnections(false));
-        self.repeat_at = at.now;
-        self.failed(at, reason, false);
+    pub(super) fn give_up(&mut self, context: ControllerContext<'_>, reason: String) {
+        self.act_on_active(ServiceAction::WatchConnections(false));
+        self.repeat_at = context.now;
+        self.advance_failed(context, reason, false);
     }
 
-    pub(super) fn failed(&mut self, at: Context<'_>, reason: String, told: bool) {
+    pub(super) fn advance_failed(
+        &mut self,
+        context: ControllerContext<'_>,
+        reason: String,
+        is_logged: bool,
+    ) {
         let Some(held) = self.moving_under().cloned() else { return };
-        self.enter(ServiceState::Failed { reason: reason.clone(), told: told || held.failed });
-        self.follow_relapse(at);
+        self.enter(ServiceState::Failed {
+            reason: reason.clone(),
+            is_logged: is_logged || held.failed,
+        });
+        self.follow_relapse(context);
         if held.failed
             && self.active.process.ready_since(held.release).is_some()
-            && self.spare_obstacle(at).is_none()
+            && self.spare_drain_failure(context).is_none()
             && self.active.workers.failure().is_none()
-            && self.active.visitor.failure().is_none()
+            && self.active.visits.failure().is_none()
         {
             // The proof is late but valid. After an aborted rollout, nothing else could close this permit.
             self.overdue = None;
-            self.enter(ServiceState::Probing { since: at.now, proven: false });
+            self.enter(ServiceState::Probing { since: context.now, proven: false });
         } else if held.failed
-            && self.is_spare_proven(at.now, held.release)
-            && self.can_shift(at)
+            && self.is_spare_proven(context.now, held.release)
+            && self.can_shift(context)
             && !held.restart
         {
-            self.move_on(at); // a late proof in the other slot
+            self.continue_replacement(context); // a late proof in the other slot
         } else if held.failed {
             if !held.may_start {
                 // The rollout is paused or over, so nothing else would restart a dead service.
-                self.keep_running(at);
+                self.keep_running(context);
             }
-            self.repeat_at = at.now.after(REPEAT);
-        } else if told {
-            self.repeat_at = at.now;
-            self.move_on(at); // an operator has resumed the rollout
-        } else if let Some(incarnation) = at.incarnation.filter(|_| self.repeat_due(at.now)) {
+            self.repeat_at = context.now.after(REPEAT_INTERVAL);
+        } else if is_logged {
+            self.repeat_at = context.now;
+            self.continue_replacement(context); // an operator has resumed the rollout
+        } else if let Some(incarnation) =
+            context.incarnation.filter(|_| self.take_repeat(context.now))
+        {
             let (permit, release, settings) = (held.id, held.release, self.target_settings);
             // After the boot, the holder goes on under the same permit.
             if !self.is_shutting_down {
-                self.propose(Command::Fail { permit, incarnation, release, settings, reason });
+                self.propose(ClusterCommand::Fail {
+                    permit,
+                    incarnation,
+                    release,
+                    settings,
+                    reason,
+                });
             }
         }
     }

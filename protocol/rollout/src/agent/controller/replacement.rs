@@ -1,35 +1,35 @@
 //! Replacement of the old release by the new one, under a permit that has begun.
 
-use crate::agent::service::Process;
+use crate::agent::service::InstanceProcess;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::mutant::{self, Mutant};
 
 use super::assignment::HeldPermit;
 use super::drain::Drain;
-use super::output::{Balance, ServiceAction};
+use super::output::{BalancerInstruction, ServiceAction};
 use super::state::{AfterRecording, ServiceState};
-use super::{Context, ServiceController};
+use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
     /// Chooses the next step by the process that is running.
-    pub(super) fn move_on(&mut self, at: Context<'_>) {
+    pub(super) fn continue_replacement(&mut self, context: ControllerContext<'_>) {
         (self.overdue, self.left_open) = (None, 0);
         let running = self.active.process.release();
         if running.is_some()
             && running == self.target
-            && !self.is_to_start_anew()
+            && !self.needs_restart()
             && !self.retries_start()
         {
-            self.enter(ServiceState::Probing { since: at.now, proven: false });
+            self.enter(ServiceState::Probing { since: context.now, proven: false });
         } else if self.goes_side_by_side() {
-            self.prepare(at);
+            self.prepare(context);
         } else {
-            self.replace_in_place(at);
+            self.replace_in_place(context);
         }
     }
 
     /// Replaces the service in its own slot: the old release leaves first.
-    pub(super) fn replace_in_place(&mut self, at: Context<'_>) {
+    pub(super) fn replace_in_place(&mut self, context: ControllerContext<'_>) {
         let running = self.active.process.release();
         let has_echo = matches!(self.state, ServiceState::Recording(AfterRecording::Move { .. }));
         if running.is_some() && self.assignment.side_by_side.is_some() && !has_echo {
@@ -37,22 +37,22 @@ impl ServiceController {
             self.enter(ServiceState::Steady);
         } else if running.is_some() && mutant::active(Mutant::DrainLeftOut) {
             self.stop();
-        } else if running.is_some() && !self.switches_files(at) {
-            self.enter(ServiceState::Draining(Drain::new(at.now)));
-            self.tell_balancer(at.now, at.round, Balance::Drain);
-            self.service(ServiceAction::WatchConnections(true));
+        } else if running.is_some() && !self.switches_files(context) {
+            self.enter(ServiceState::Draining(Drain::new(context.now)));
+            self.instruct_balancer(context.now, context.round, BalancerInstruction::Drain);
+            self.act_on_active(ServiceAction::WatchConnections(true));
         } else {
             self.record_and_start();
         }
     }
 
-    fn switches_files(&self, at: Context<'_>) -> bool {
-        self.target.is_some_and(|it| self.switches_to(at.library, it))
+    fn switches_files(&self, context: ControllerContext<'_>) -> bool {
+        self.target.is_some_and(|it| self.switches_to(context.release_manager, it))
             && !mutant::active(Mutant::FilesDrained)
     }
 
     /// Whether the permit demands a restart that has not happened yet.
-    pub(super) fn is_to_start_anew(&self) -> bool {
+    pub(super) fn needs_restart(&self) -> bool {
         self.moving_under().is_some_and(|held| {
             let runs_it = self.active.process.release() == Some(held.release);
             (held.restart && self.renewed != Some(held.id))
@@ -74,7 +74,7 @@ impl ServiceController {
     }
 
     /// Follows a permit whose release or settings have changed, or that is closed.
-    pub(super) fn retarget(&mut self, at: Context<'_>) {
+    pub(super) fn retarget(&mut self, context: ControllerContext<'_>) {
         if !self.state.is_under_permit() {
             return;
         }
@@ -84,44 +84,44 @@ impl ServiceController {
             self.enter(ServiceState::Steady);
             (self.target, self.left_open) = (None, 0);
             self.active.restart.reset();
-            self.service(ServiceAction::WatchConnections(false));
+            self.act_on_active(ServiceAction::WatchConnections(false));
             return;
         };
         let release = held.release;
         let is_other = self.target != Some(release)
-            || self.target_settings != self.assignment.settings.of(release);
-        if is_other && !self.awaits_correction(at) {
-            self.aim_at(Some(release));
-            self.repeat_at = at.now;
-            self.move_on(at);
+            || self.target_settings != self.assignment.settings.for_release(release);
+        if is_other && !self.awaits_correction(context) {
+            self.set_target(Some(release));
+            self.repeat_at = context.now;
+            self.continue_replacement(context);
         }
     }
 
     /// Whether a later rollout has taken the permit over, and its release has not arrived yet. Any step would end in a failure,
     /// for which that release would be blamed.
-    pub(super) fn awaits_correction(&self, at: Context<'_>) -> bool {
+    pub(super) fn awaits_correction(&self, context: ControllerContext<'_>) -> bool {
         let is_moving =
             self.state.is_under_permit() || matches!(self.state, ServiceState::Stopping);
         self.moving_under().filter(|_| is_moving).is_some_and(|held| {
             self.target != Some(held.release)
-                && !held.goes_back
-                && !at.library.is_staged(held.release)
+                && !held.is_rollback
+                && !context.release_manager.is_staged(held.release)
         })
     }
 
     /// Returns the open permit under which the journal records a move.
     pub(super) fn moving_under(&self) -> Option<&HeldPermit> {
-        self.assignment.held.as_ref().filter(|held| self.journal.begun() == Some(held.id))
+        self.assignment.held.as_ref().filter(|held| self.journal.begun_permit() == Some(held.id))
     }
 
     pub(super) fn stop(&mut self) {
-        self.service(ServiceAction::WatchConnections(false));
-        self.service(ServiceAction::Stop);
+        self.act_on_active(ServiceAction::WatchConnections(false));
+        self.act_on_active(ServiceAction::Stop);
         self.enter(ServiceState::Stopping);
     }
 
-    pub(super) fn stopping(&mut self) {
-        if matches!(self.active.process, Process::Stopped { .. }) {
+    pub(super) fn advance_stopping(&mut self) {
+        if matches!(self.active.process, InstanceProcess::Stopped { .. }) {
             self.record_and_start();
         }
     }
@@ -131,7 +131,7 @@ impl ServiceController {
             return self.enter(ServiceState::Vacant);
         }
         if let Some((release, permit)) = self.moving_under().map(|held| (held.release, held.id)) {
-            self.aim_at(Some(release));
+            self.set_target(Some(release));
             self.renewed = Some(permit);
         }
         self.journal.installed = self.target.or(self.journal.installed);
@@ -145,31 +145,31 @@ impl ServiceController {
             return;
         };
         self.active.restart.reset();
-        self.active.process = Process::Starting { release };
-        self.service(ServiceAction::Start { release });
+        self.active.process = InstanceProcess::Starting { release };
+        self.act_on_active(ServiceAction::Start { release });
         self.enter(ServiceState::Starting);
     }
 
-    pub(super) fn starting(&mut self, at: Context<'_>) {
+    pub(super) fn advance_starting(&mut self, context: ControllerContext<'_>) {
         match &self.active.process {
-            Process::Running { .. } => {
+            InstanceProcess::Running { .. } => {
                 self.overdue = None;
-                let probing = ServiceState::Probing { since: at.now, proven: false };
+                let probing = ServiceState::Probing { since: context.now, proven: false };
                 let permitted = self.moving_under().is_some();
                 self.enter(if permitted { probing } else { ServiceState::Steady });
-                self.advance(at);
+                self.advance(context);
             }
-            Process::Stopped { .. } | Process::SwitchedOff { .. }
+            InstanceProcess::Stopped { .. } | InstanceProcess::SwitchedOff { .. }
                 if self.moving_under().is_some() =>
             {
-                self.give_up(at, self.active.process.complaint());
+                self.give_up(context, self.active.process.unready_reason());
             }
-            Process::SwitchedOff { .. } => self.enter(ServiceState::Steady),
-            Process::Stopped { .. } => {
-                self.active.restart.ended(at.now);
+            InstanceProcess::SwitchedOff { .. } => self.enter(ServiceState::Steady),
+            InstanceProcess::Stopped { .. } => {
+                self.active.restart.record_exit(context.now);
                 self.enter(ServiceState::Steady);
             }
-            Process::Unknown | Process::Starting { .. } => {}
+            InstanceProcess::Unknown | InstanceProcess::Starting { .. } => {}
         }
     }
 }

@@ -1,62 +1,62 @@
 //! Settings of the group (rule Settings of `docs/safety.md`). The runtime starts each process with the revision that the log wants, and
 //! tells which one that was. A process with another revision is replaced like one of another release.
 
-use crate::agent::report::{Condition, SettingsReport};
-use crate::agent::service::{Process, ServiceEvent};
+use crate::agent::report::{ServiceCondition, SettingsReport};
+use crate::agent::service::{InstanceProcess, ServiceEvent};
 use crate::slot::Slot;
 use baton_base::id::{ReleaseId, RevisionId};
 use baton_base::mutant::{self, Mutant};
 
 use super::ServiceController;
-use super::assignment::Access;
+use super::assignment::VariableAccess;
 use super::instance::Instance;
 
 impl ServiceController {
     /// Takes an event about settings from before the controller existed.
-    pub(in crate::agent) fn recall(&mut self, slot: Slot, event: &ServiceEvent) {
+    pub(in crate::agent) fn replay_settings_event(&mut self, slot: Slot, event: &ServiceEvent) {
         let instance = if slot == self.active.slot { &mut self.active } else { &mut self.spare };
         instance.observe_settings(event);
     }
 
     /// Whether an instance was last started with other settings than those that `release` is to have.
-    pub(super) fn lacks_settings(&self, instance: &Instance, release: ReleaseId) -> bool {
-        instance.revision != self.assignment.settings.of(release)
+    pub(super) fn has_other_settings(&self, instance: &Instance, release: ReleaseId) -> bool {
+        instance.revision != self.assignment.settings.for_release(release)
     }
 
     /// Whether an instance runs with other settings than it would start with now.
     pub(super) fn runs_other_settings(&self, instance: &Instance) -> bool {
-        matches!(instance.process, Process::Running { release, .. } if self.lacks_settings(instance, release))
+        matches!(instance.process, InstanceProcess::Running { release, .. } if self.has_other_settings(instance, release))
     }
 
     /// Whether the service has missed a change of the settings, and could start with the present ones.
     pub(super) fn has_missed_settings(&self, release: ReleaseId) -> bool {
-        self.lacks_settings(&self.active, release)
-            && self.assignment.access == Access::Open
+        self.has_other_settings(&self.active, release)
+            && self.assignment.access == VariableAccess::Open
             && !mutant::active(Mutant::StaleSettingsStay)
     }
 
     /// Makes `release` the target, with the settings that it is to have now.
-    pub(super) fn aim_at(&mut self, release: Option<ReleaseId>) {
+    pub(super) fn set_target(&mut self, release: Option<ReleaseId>) {
         self.target = release;
         self.target_settings =
-            release.map_or(RevisionId::default(), |it| self.assignment.settings.of(it));
+            release.map_or(RevisionId::default(), |it| self.assignment.settings.for_release(it));
     }
 
     /// Returns the status of a service that has never run, and cannot read the group's variables.
-    pub(super) fn locked_condition(&self) -> Option<Condition> {
+    pub(super) fn locked_condition(&self) -> Option<ServiceCondition> {
         let reason = match &self.assignment.access {
             _ if self.journal.installed.is_some() => return None,
-            Access::Open => return None,
-            Access::Held(lack) => lack.in_words(),
-            Access::Awaited => {
+            VariableAccess::Open => return None,
+            VariableAccess::Blocked(lack) => lack.describe(),
+            VariableAccess::Awaited => {
                 "waiting for the secrets of the group, which another of its servers or the holder of the recovery key passes on".to_owned()
             }
-            Access::Denied => format!(
+            VariableAccess::Denied => format!(
                 "without the secrets of the group, because no command or token has named it for this server: baton server allow SERVER --group {}",
                 self.group
             ),
         };
-        Some(Condition::Unready { reason })
+        Some(ServiceCondition::Unready { reason })
     }
 
     pub(super) fn settings_report(&self) -> SettingsReport {

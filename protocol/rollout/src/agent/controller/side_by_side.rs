@@ -2,7 +2,7 @@
 //!
 //! The old instance goes on serving through both steps. `spare` takes it out of use afterward.
 
-use crate::fleet::command::{CloseProof, Command};
+use crate::cluster::command::{CloseProof, ClusterCommand};
 use crate::slot::SideBySide;
 use baton_base::failpoint::{self, Failpoint};
 use baton_base::id::ReleaseId;
@@ -11,12 +11,12 @@ use baton_base::time::Instant;
 
 use super::assignment::HeldPermit;
 use super::output::ServiceAction;
-use super::readiness::start_deadline;
+use super::readiness::start_timeout;
 use super::spare::SpareState;
 use super::state::{AfterRecording, ServiceState};
 use super::timing::probe_time;
-use super::withdrawal::Usage;
-use super::{Context, ServiceController};
+use super::withdrawal::ServiceUsage;
+use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
     /// Returns whether the target starts in the spare slot. Otherwise it takes the place of the active instance.
@@ -24,7 +24,7 @@ impl ServiceController {
         let is_failing = self.active.process.is_failing();
         match self.assignment.side_by_side {
             _ if self.moving_under().is_some_and(|held| held.prepares) => true,
-            _ if self.assignment.leaves => false,
+            _ if self.assignment.leaves_group => false,
             None => false,
             // A failing instance would answer the probes that are meant for the other one.
             Some(SideBySide::Socket) => !is_failing,
@@ -41,79 +41,86 @@ impl ServiceController {
     /// Whether the spare runs the target as the permit wants it.
     fn is_spare_usable(&self) -> bool {
         self.spare.process.release() == self.target
-            && !self.is_to_start_anew()
+            && !self.needs_restart()
             && !self.runs_other_settings(&self.spare)
     }
 
     /// Begins to prepare the target. A spare that already runs it is used, unless the permit demands a restart.
-    pub(super) fn prepare(&mut self, at: Context<'_>) {
+    pub(super) fn prepare(&mut self, context: ControllerContext<'_>) {
         let cleared = self.is_spare_usable();
         self.spare.restart.reset();
-        self.service(ServiceAction::WatchConnections(false));
-        self.enter(ServiceState::Preparing { since: at.now, cleared });
+        self.act_on_active(ServiceAction::WatchConnections(false));
+        self.enter(ServiceState::Preparing { since: context.now, cleared });
     }
 
-    pub(super) fn preparing(&mut self, at: Context<'_>, since: Instant, cleared: bool) {
+    pub(super) fn advance_preparing(
+        &mut self,
+        context: ControllerContext<'_>,
+        since: Instant,
+        cleared: bool,
+    ) {
         let Some(held) = self.moving_under().cloned() else { return };
         if !self.goes_side_by_side() {
-            return self.replace_in_place(at);
+            return self.replace_in_place(context);
         }
-        self.follow_readiness(at);
-        self.keep_running(at);
-        if !self.can_shift(at) {
-            return self.give_up(at, self.lack_of_balancer());
+        self.follow_readiness(context);
+        self.keep_running(context);
+        if !self.can_shift(context) {
+            return self.give_up(context, self.missing_balancer_message());
         }
         if !cleared && self.is_spare_empty() {
             self.overdue = None;
-            return self.enter(ServiceState::Preparing { since: at.now, cleared: true });
+            return self.enter(ServiceState::Preparing { since: context.now, cleared: true });
         }
-        if cleared && self.is_spare_proven(at.now, held.release) {
+        if cleared && self.is_spare_proven(context.now, held.release) {
             failpoint::reach(Failpoint::Prepared);
-            return if held.prepares { self.prove_prepared(at, &held) } else { self.shift() };
+            return if held.prepares { self.close_prepared(context, &held) } else { self.shift() };
         }
-        if let Some(reason) = self.preparation_failure(at, since, cleared) {
-            self.give_up(at, reason);
+        if let Some(reason) = self.preparation_failure(context, since, cleared) {
+            self.give_up(context, reason);
         }
     }
 
     /// Returns why the target will not get ready in the spare slot.
     fn preparation_failure(
         &mut self,
-        at: Context<'_>,
+        context: ControllerContext<'_>,
         since: Instant,
         cleared: bool,
     ) -> Option<String> {
-        let spec = self.spec(at.library);
-        let deadline = since.after(start_deadline(spec));
+        let spec = self.target_spec(context.release_manager);
+        let deadline = since.after(start_timeout(spec));
         if !cleared {
             let deadline = deadline.after(self.assignment.min_healthy + self.blind_wait(spec));
             let is_stuck = self.spare_state == SpareState::InUse
-                && self.is_over(at.now, deadline, probe_time(spec));
+                && self.has_timed_out(context.now, deadline, probe_time(spec));
             let stuck = "its second instance cannot make room, because the balancer does not send to the first";
-            return self.spare_obstacle(at).or_else(|| is_stuck.then(|| stuck.to_owned()));
+            return self
+                .spare_drain_failure(context)
+                .or_else(|| is_stuck.then(|| stuck.to_owned()));
         }
-        if let Some(failure) = self.spare.visitor.failure() {
+        if let Some(failure) = self.spare.visits.failure() {
             return Some(failure);
         }
         if self.spare.ready_since().is_some() {
             self.overdue = None;
             return None;
         }
-        let has_failed =
-            self.spare.restart.has_ended() || self.is_over(at.now, deadline, probe_time(spec));
-        has_failed.then(|| self.spare.hook_error().unwrap_or_else(|| self.spare.why_late()))
+        let has_failed = self.spare.restart.has_exited()
+            || self.has_timed_out(context.now, deadline, probe_time(spec));
+        has_failed.then(|| self.spare.hook_error().unwrap_or_else(|| self.spare.timeout_reason()))
     }
 
     /// Returns whether anything is known that would lead the users to the other slot.
-    pub(super) fn can_shift(&self, at: Context<'_>) -> bool {
+    pub(super) fn can_shift(&self, context: ControllerContext<'_>) -> bool {
         match self.assignment.side_by_side {
             None => false,
             Some(SideBySide::Socket) => true,
-            Some(SideBySide::Port(_)) => self.is_balanced(at.library),
+            Some(SideBySide::Port(_)) => self.is_balanced(context.release_manager),
         }
     }
 
-    fn lack_of_balancer(&self) -> String {
+    fn missing_balancer_message(&self) -> String {
         let group = &self.group;
         let own = format!(
             "let each server have its own nginx: baton group create {group} --behind ADDRESS_OF_THE_BALANCER"
@@ -139,14 +146,14 @@ impl ServiceController {
             && !self.awaits_visit(&self.spare)
     }
 
-    fn prove_prepared(&mut self, at: Context<'_>, held: &HeldPermit) {
-        if let Some(incarnation) = at.incarnation.filter(|_| self.repeat_due(at.now)) {
+    fn close_prepared(&mut self, context: ControllerContext<'_>, held: &HeldPermit) {
+        if let Some(incarnation) = context.incarnation.filter(|_| self.take_repeat(context.now)) {
             let proof = CloseProof::Prepared {
                 release: held.release,
                 slot: self.spare.slot,
                 rollout: held.rollout,
             };
-            self.propose(Command::Close { permit: held.id, incarnation, proof });
+            self.propose(ClusterCommand::Close { permit: held.id, incarnation, proof });
         }
     }
 
@@ -161,10 +168,10 @@ impl ServiceController {
     }
 
     /// Follows a switch in the log, and returns whether it did. This takes nothing away, and needs no permit.
-    pub(super) fn follows_switch(&mut self, at: Context<'_>) -> bool {
-        let is_due = self.usage == Usage::InUse
+    pub(super) fn try_follow_switch(&mut self, context: ControllerContext<'_>) -> bool {
+        let is_due = self.usage == ServiceUsage::InUse
             && !self.runs_other_settings(&self.spare)
-            && self.switched_to().is_some_and(|it| self.is_spare_proven(at.now, it));
+            && self.switched_to().is_some_and(|it| self.is_spare_proven(context.now, it));
         if is_due {
             self.shift();
         }
@@ -176,9 +183,9 @@ impl ServiceController {
     fn shift(&mut self) {
         self.outputs.push_back(self.spare.action(ServiceAction::WatchConnections(false)));
         core::mem::swap(&mut self.active, &mut self.spare);
-        self.tell_roles();
+        self.announce_roles();
         self.active.workers.forget_failure();
-        self.active.worker_relapses = Default::default();
+        self.active.recurring_worker_failures = Default::default();
         self.spare_state = SpareState::InUse;
         self.renewed = self.moving_under().map(|held| held.id);
         self.journal.slot = self.active.slot;
@@ -188,7 +195,7 @@ impl ServiceController {
         if self.shares_socket() {
             // The new instance was proven on a socket of its own. It gets the shared one at its next start, and from then on
             // it speaks for the server.
-            (self.spare.balance, self.spare.hook) = (None, None);
+            (self.spare.instruction, self.spare.hook) = (None, None);
             self.record(AfterRecording::Start);
         } else {
             self.record(AfterRecording::Shift);
@@ -196,18 +203,18 @@ impl ServiceController {
     }
 
     /// Tells both slots which of them is active.
-    pub(super) fn tell_roles(&mut self) {
+    pub(super) fn announce_roles(&mut self) {
         if self.assignment.side_by_side.is_some() {
             self.outputs.push_back(self.spare.action(ServiceAction::SetActive(false)));
-            self.service(ServiceAction::SetActive(true));
+            self.act_on_active(ServiceAction::SetActive(true));
         }
     }
 
     /// Continues once the new roles are on disk.
-    pub(super) fn shifted(&mut self, at: Context<'_>) {
+    pub(super) fn on_shifted(&mut self, context: ControllerContext<'_>) {
         failpoint::reach(Failpoint::Shifted);
         self.overdue = None;
-        let probing = ServiceState::Probing { since: at.now, proven: false };
+        let probing = ServiceState::Probing { since: context.now, proven: false };
         self.enter(if self.moving_under().is_some() { probing } else { ServiceState::Steady });
     }
 

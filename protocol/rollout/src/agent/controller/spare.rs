@@ -5,19 +5,19 @@
 //! ```
 //! No step is stored. After a restart of the daemon, a running spare counts as in use until the opposite is seen.
 
-use crate::agent::balancer::Traffic;
-use crate::agent::report::{Condition, SpareReport};
-use crate::agent::service::{Process, ServiceEvent};
-use crate::fleet::switch::Standby;
+use crate::agent::balancer::InstanceTraffic;
+use crate::agent::report::{ServiceCondition, SpareReport};
+use crate::agent::service::{InstanceProcess, ServiceEvent};
+use crate::cluster::blue_green::Standby;
 use baton_base::id::ReleaseId;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
-use super::drain::{CHECK_EVERY, Drain, Progress};
-use super::output::{Balance, ServiceAction, TrafficHook};
+use super::drain::{CHECK_INTERVAL, Drain, DrainProgress};
+use super::output::{BalancerInstruction, ServiceAction, TrafficHook};
 use super::state::ServiceState;
-use super::withdrawal::Usage;
-use super::{Context, ServiceController};
+use super::withdrawal::ServiceUsage;
+use super::{ControllerContext, ServiceController};
 
 /// Step of the spare slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,9 @@ impl ServiceController {
     pub(super) fn observe_spare(&mut self, now: Instant, event: &ServiceEvent) {
         self.spare.observe(now, event, self.spare_state != SpareState::Retiring);
         match (&mut self.spare_state, event) {
-            (SpareState::Draining(drain), ServiceEvent::Connections(count)) => drain.count(*count),
+            (SpareState::Draining(drain), ServiceEvent::Connections(count)) => {
+                drain.record_connections(*count)
+            }
             (SpareState::Retiring, ServiceEvent::Retired) => {
                 self.spare_state = SpareState::Idle { since: now };
                 self.record_spare(None);
@@ -46,30 +48,31 @@ impl ServiceController {
     }
 
     /// Takes the steps of the spare slot that are due.
-    pub(super) fn follow_spare(&mut self, at: Context<'_>) {
-        if self.assignment.side_by_side.is_none() || self.spare.process == Process::Unknown {
+    pub(super) fn follow_spare(&mut self, context: ControllerContext<'_>) {
+        if self.assignment.side_by_side.is_none() || self.spare.process == InstanceProcess::Unknown
+        {
             return;
         }
-        if self.spare_state == SpareState::InUse && self.may_spare_leave(at) {
-            self.take_spare_out(at);
+        if self.spare_state == SpareState::InUse && self.may_spare_leave(context) {
+            self.take_spare_out(context);
         }
         if let SpareState::Draining(drain) = self.spare_state {
-            self.drain_spare(at, drain);
+            self.drain_spare(context, drain);
         }
         // A holder changes nothing until it has begun in this incarnation.
-        let awaits_begin = self.journal.begun().is_some() && !self.state.is_under_permit();
-        let is_decided = at.incarnation.is_some() && self.writes == 0 && !awaits_begin;
+        let awaits_begin = self.journal.begun_permit().is_some() && !self.state.is_under_permit();
+        let is_decided = context.incarnation.is_some() && self.writes == 0 && !awaits_begin;
         if matches!(self.spare_state, SpareState::Idle { .. }) && is_decided {
-            self.supervise_spare(at);
+            self.supervise_spare(context);
         }
     }
 
     /// Returns whether the users can do without the spare.
-    fn may_spare_leave(&self, at: Context<'_>) -> bool {
+    fn may_spare_leave(&self, context: ControllerContext<'_>) -> bool {
         let Some(release) = self.spare.process.release() else { return true };
-        let gets_nothing = self.spare.balance.is_none()
-            && matches!(self.traffic(&self.spare, at.now), Traffic::Nowhere { .. });
-        if !self.shares_socket() && (gets_nothing || self.usage == Usage::Withdrawn) {
+        let gets_nothing = self.spare.instruction.is_none()
+            && matches!(self.traffic(&self.spare, context.now), InstanceTraffic::Nowhere { .. });
+        if !self.shares_socket() && (gets_nothing || self.usage == ServiceUsage::Withdrawn) {
             return true;
         }
         let next = self.assignment.held.as_ref().map(|held| held.release).or(self.switched_to());
@@ -77,79 +80,86 @@ impl ServiceController {
         let overlaps = self.assignment.standby == Some(Standby::Overlapping)
             && !mutant::active(Mutant::SwitchInOneStep);
         let makes_room = matches!(self.state, ServiceState::Preparing { cleared: false, .. });
-        at.incarnation.is_some()
-            && (makes_room || !(is_next || overlaps || self.rest_of_canary().is_some()))
-            && self.has_active_taken_over(at)
+        context.incarnation.is_some()
+            && (makes_room || !(is_next || overlaps || self.spare_weight_beside_canary().is_some()))
+            && self.has_active_taken_over(context)
     }
 
     /// Returns whether the active instance is proven, and is seen to get traffic.
-    fn has_active_taken_over(&self, at: Context<'_>) -> bool {
-        let is_proven = |ready| at.now >= self.proven_at(ready, self.active.spec(at.library));
-        let is_seen =
-            self.installed_ready_since().is_some_and(is_proven) && self.is_sent_to(at.now);
-        self.active.is_told(&Balance::Up) && (is_seen || mutant::active(Mutant::RetireUnseen))
+    fn has_active_taken_over(&self, context: ControllerContext<'_>) -> bool {
+        let is_proven =
+            |ready| context.now >= self.proven_at(ready, self.active.spec(context.release_manager));
+        let is_seen = self.installed_ready_since().is_some_and(is_proven)
+            && self.receives_traffic(context.now);
+        self.active.is_instructed(&BalancerInstruction::Up)
+            && (is_seen || mutant::active(Mutant::RetireUnseen))
     }
 
-    fn take_spare_out(&mut self, at: Context<'_>) {
+    fn take_spare_out(&mut self, context: ControllerContext<'_>) {
         if self.shares_socket() {
             // Only its stop signal keeps an instance from accepting further connections.
-            self.spare_state = SpareState::Idle { since: at.now };
+            self.spare_state = SpareState::Idle { since: context.now };
             return;
         }
         // A drain would let clients with a cookie reach an instance that may never have been in use.
-        self.tell_spare(
-            at,
-            if self.spare.is_told(&Balance::Up) { Balance::Drain } else { Balance::Idle },
+        self.instruct_spare(
+            context,
+            if self.spare.is_instructed(&BalancerInstruction::Up) {
+                BalancerInstruction::Drain
+            } else {
+                BalancerInstruction::Idle
+            },
         );
         self.outputs.push_back(self.spare.action(ServiceAction::WatchConnections(true)));
-        self.spare_state = SpareState::Draining(Drain::new(at.now));
+        self.spare_state = SpareState::Draining(Drain::new(context.now));
     }
 
-    fn drain_spare(&mut self, at: Context<'_>, drain: Drain) {
-        if self.traffic(&self.spare, at.now) == Traffic::Sticky {
-            self.tell_spare(at, Balance::Idle);
+    fn drain_spare(&mut self, context: ControllerContext<'_>, drain: Drain) {
+        if self.traffic(&self.spare, context.now) == InstanceTraffic::Sticky {
+            self.instruct_spare(context, BalancerInstruction::Idle);
         }
-        let drain = self.check_drain(drain, &self.spare, at);
+        let drain = self.check_drain(drain, &self.spare, context);
         self.spare_state = SpareState::Draining(drain);
-        if let Progress::Ended { left_open } = drain.progress {
+        if let DrainProgress::Ended { left_open } = drain.progress {
             self.left_open = left_open;
         }
         // A crashed instance is drained as well. Otherwise its successor could get requests that were meant for it.
         let is_stopped = self.spare.process.release().is_none();
-        if matches!(drain.progress, Progress::Ended { .. })
+        if matches!(drain.progress, DrainProgress::Ended { .. })
             || (is_stopped && (drain.is_cut_off() || self.journal.spare.is_none()))
         {
-            self.tell_spare(at, Balance::Idle);
+            self.instruct_spare(context, BalancerInstruction::Idle);
             self.outputs.push_back(self.spare.action(ServiceAction::WatchConnections(false)));
-            self.spare_state = SpareState::Idle { since: at.now };
+            self.spare_state = SpareState::Idle { since: context.now };
         }
     }
 
-    fn tell_spare(&mut self, at: Context<'_>, balance: Balance) {
-        if balance != Balance::Idle || !mutant::active(Mutant::SpareExposed) {
-            self.outputs.extend(self.spare.tell(at.now, at.round, balance));
+    fn instruct_spare(&mut self, context: ControllerContext<'_>, instruction: BalancerInstruction) {
+        if instruction != BalancerInstruction::Idle || !mutant::active(Mutant::SpareExposed) {
+            self.outputs.extend(self.spare.instruct(context.now, context.round, instruction));
         }
     }
 
     /// Stops an instance that is no longer wanted, and starts one that is.
-    fn supervise_spare(&mut self, at: Context<'_>) {
-        let wanted = self.wanted_spare(at.now);
-        let is_off = matches!(self.spare.process, Process::SwitchedOff { .. });
+    fn supervise_spare(&mut self, context: ControllerContext<'_>) {
+        let desired = self.desired_spare(context.now);
+        let is_off = matches!(self.spare.process, InstanceProcess::SwitchedOff { .. });
         // A switch back to it would bring a password that has been replaced.
         let is_outdated = self.runs_other_settings(&self.spare);
-        if is_outdated || self.spare_release().map_or(is_off, |release| Some(release) != wanted) {
+        if is_outdated || self.spare_release().map_or(is_off, |release| Some(release) != desired) {
             // If the active instance has failed since it took over, the rollback needs this one.
             let is_last = self.active.ready_since().is_none() && self.spare.ready_since().is_some();
-            if !is_last || wanted.is_some() || matches!(self.state, ServiceState::Preparing { .. })
+            if !is_last || desired.is_some() || matches!(self.state, ServiceState::Preparing { .. })
             {
                 self.outputs.push_back(self.spare.action(ServiceAction::Retire));
                 self.spare_state = SpareState::Retiring;
             }
-        } else if self.journal.spare != wanted {
-            self.record_spare(wanted);
-        } else if let Some(release) = wanted.filter(|release| at.library.is_staged(*release))
+        } else if self.journal.spare != desired {
+            self.record_spare(desired);
+        } else if let Some(release) =
+            desired.filter(|release| context.release_manager.is_staged(*release))
             && (self.shares_socket() || !self.awaits_hook(&self.spare, TrafficHook::BeforeDrain))
-            && self.spare.starts(at.now, release)
+            && self.spare.try_start(context.now, release)
         {
             self.outputs.push_back(self.spare.action(ServiceAction::Prepare { release }));
         }
@@ -162,8 +172,9 @@ impl ServiceController {
     }
 
     /// Returns the release that the spare slot is to run. Only a permit or a switch brings a new one there.
-    fn wanted_spare(&self, now: Instant) -> Option<ReleaseId> {
-        if self.is_moving(self.spare.slot) && (self.is_spare_empty() || self.is_spare_dispensable())
+    fn desired_spare(&self, now: Instant) -> Option<ReleaseId> {
+        if self.is_changing_port(self.spare.slot)
+            && (self.is_spare_empty() || self.is_spare_dispensable())
         {
             return None;
         }
@@ -219,28 +230,28 @@ impl ServiceController {
     /// Returns whether a permit has nothing left to do in the spare slot.
     pub(super) fn is_spare_settled(&self, now: Instant) -> bool {
         let SpareState::Idle { since } = self.spare_state else {
-            return self.assignment.side_by_side.is_none() || self.rest_of_canary().is_some();
+            return self.assignment.side_by_side.is_none()
+                || self.spare_weight_beside_canary().is_some();
         };
         // On a shared socket, the old instance may have answered all earlier probes.
-        let is_probed =
-            matches!(self.active.process, Process::Running { looked_at, .. } if looked_at > since);
-        self.spare_release() == self.wanted_spare(now) && (is_probed || !self.shares_socket())
+        let is_probed = matches!(self.active.process, InstanceProcess::Running { probed_at: looked_at, .. } if looked_at > since);
+        self.spare_release() == self.desired_spare(now) && (is_probed || !self.shares_socket())
     }
 
     /// Describes why the drain of the spare has taken too long, if it has.
-    pub(super) fn spare_obstacle(&self, at: Context<'_>) -> Option<String> {
+    pub(super) fn spare_drain_failure(&self, context: ControllerContext<'_>) -> Option<String> {
         let SpareState::Draining(drain) = self.spare_state else { return None };
-        let Progress::Stuck(obstacle) = drain.progress else { return None };
-        let (timeout, why) =
-            (self.drain_timeout(&self.spare, at), self.describe(obstacle, &self.spare));
-        Some(format!("the old instance is not drained within {timeout:?}: {why}"))
+        let DrainProgress::Stuck(blocker) = drain.progress else { return None };
+        let (timeout, reason) =
+            (self.drain_timeout(&self.spare, context), self.describe_blocker(blocker, &self.spare));
+        Some(format!("the old instance is not drained within {timeout:?}: {reason}"))
     }
 
     /// Returns when the spare slot must be checked again.
     pub(super) fn spare_due(&self, now: Instant) -> Option<Instant> {
         let is_busy =
             self.spare_release().is_some() || matches!(self.state, ServiceState::Preparing { .. });
-        is_busy.then(|| now.after(CHECK_EVERY))
+        is_busy.then(|| now.after(CHECK_INTERVAL))
     }
 
     pub(super) fn spare_report(&self, now: Instant) -> Option<SpareReport> {
@@ -248,9 +259,9 @@ impl ServiceController {
         let proven_at =
             self.spare.ready_since().map(|ready| ready.after(self.assignment.min_healthy));
         let condition = match self.spare_state {
-            SpareState::Retiring => Condition::Moving { step: "stopping".to_owned() },
+            SpareState::Retiring => ServiceCondition::Moving { step: "stopping".to_owned() },
             _ if proven_at.is_some() && self.awaits_visit(&self.spare) => {
-                Condition::Moving { step: self.spare.visitor.step() }
+                ServiceCondition::Moving { step: self.spare.visits.step() }
             }
             _ => self.spare.condition(now, proven_at),
         };

@@ -13,7 +13,7 @@ use baton_base::id::{Nonce, PermitId};
 use baton_base::time::Instant;
 
 use super::drain::Drain;
-use super::{Context, ServiceController};
+use super::{ControllerContext, ServiceController};
 
 /// Step of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,14 +21,14 @@ pub(super) enum ServiceState {
     /// Nothing is under way: the service is supervised, or waits for a permit.
     Steady,
     /// The holder of a permit asks the log whether it may begin.
-    Asking {
+    Requesting {
         permit: PermitId,
         nonce: Nonce,
         /// Time of the first request under this permit.
         first: Instant,
         /// Time of the first request with this nonce.
         since: Instant,
-        again_at: Instant,
+        retry_at: Instant,
         /// Rejections by the leader.
         rejections: Backoff,
     },
@@ -56,7 +56,7 @@ pub(super) enum ServiceState {
     Failed {
         reason: String,
         /// Whether the log has the failure. When the log forgets it again, the holder tries once more.
-        told: bool,
+        is_logged: bool,
     },
 }
 
@@ -64,12 +64,12 @@ pub(super) enum ServiceState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AfterRecording {
     /// Ask whether the permit may begin.
-    Ask,
+    Request,
     /// Count the running release as the installed one.
     Adopt,
     /// Take the first disruptive step.
     Move {
-        asked_at: Instant,
+        requested_at: Instant,
         /// Whether nothing was moved before, in any incarnation.
         untouched: bool,
     },
@@ -83,7 +83,7 @@ impl ServiceState {
     /// Returns whether `next` may follow. The holder of a permit reaches the disruptive states only through
     /// [`AfterRecording::Move`]. A new member needs no permit, and stops or starts its service from `Steady`.
     fn may_become(&self, next: &Self) -> bool {
-        use AfterRecording::{Adopt, Ask, Move, Shift, Start};
+        use AfterRecording::{Adopt, Move, Request, Shift, Start};
         let next_is_steady = matches!(next, Self::Steady);
         let replaces = matches!(
             next,
@@ -95,13 +95,16 @@ impl ServiceState {
         );
         match self {
             Self::Steady => {
-                let records = matches!(next, Self::Recording(Ask | Adopt | Start | Shift));
-                next_is_steady || records || matches!(next, Self::Asking { .. } | Self::Stopping)
+                let records = matches!(next, Self::Recording(Request | Adopt | Start | Shift));
+                next_is_steady
+                    || records
+                    || matches!(next, Self::Requesting { .. } | Self::Stopping)
             }
-            Self::Asking { .. } => {
-                next_is_steady || matches!(next, Self::Asking { .. } | Self::Recording(Move { .. }))
+            Self::Requesting { .. } => {
+                next_is_steady
+                    || matches!(next, Self::Requesting { .. } | Self::Recording(Move { .. }))
             }
-            Self::Recording(Ask | Adopt) => next_is_steady,
+            Self::Recording(Request | Adopt) => next_is_steady,
             Self::Recording(Move { .. }) => next_is_steady || replaces,
             Self::Recording(Start) => next_is_steady || matches!(next, Self::Starting),
             Self::Recording(Shift) => next_is_steady || matches!(next, Self::Probing { .. }),
@@ -137,12 +140,12 @@ impl ServiceState {
     }
 
     /// Whether the service is meant to run, so that its end is a failure.
-    pub(super) fn is_to_run(&self) -> bool {
+    pub(super) fn should_run(&self) -> bool {
         match self {
             Self::Steady
-            | Self::Asking { .. }
+            | Self::Requesting { .. }
             | Self::Recording(
-                AfterRecording::Ask | AfterRecording::Adopt | AfterRecording::Shift,
+                AfterRecording::Request | AfterRecording::Adopt | AfterRecording::Shift,
             )
             | Self::Preparing { .. }
             | Self::Probing { .. }
@@ -158,41 +161,47 @@ impl ServiceState {
 
 impl ServiceController {
     /// Takes every step that is due now.
-    pub fn advance(&mut self, at: Context<'_>) {
-        self.suspect(at);
-        self.follow_weight(at);
-        self.retarget(at);
-        self.follow_withdrawal(at);
-        self.follow_visit(at);
+    pub fn advance(&mut self, context: ControllerContext<'_>) {
+        self.expire_readiness(context);
+        self.follow_weight(context);
+        self.retarget(context);
+        self.follow_withdrawal(context);
+        self.follow_visit(context);
         match self.state.clone() {
-            _ if self.awaits_correction(at) => self.follow_relapse(at),
-            ServiceState::Steady => self.steady(at),
-            ServiceState::Asking { .. } => self.asking(at),
-            ServiceState::Recording(AfterRecording::Ask) => self.recording_question(at),
-            ServiceState::Recording(AfterRecording::Adopt) => self.follow_readiness(at),
+            _ if self.awaits_correction(context) => self.follow_relapse(context),
+            ServiceState::Steady => self.advance_steady(context),
+            ServiceState::Requesting { .. } => self.advance_request(context),
+            ServiceState::Recording(AfterRecording::Request) => {
+                self.advance_recording_request(context)
+            }
+            ServiceState::Recording(AfterRecording::Adopt) => self.follow_readiness(context),
             ServiceState::Recording(
                 AfterRecording::Move { .. } | AfterRecording::Start | AfterRecording::Shift,
             ) => {}
-            ServiceState::Preparing { since, cleared } => self.preparing(at, since, cleared),
-            ServiceState::Draining(drain) => self.draining(at, drain),
-            ServiceState::Stopping => self.stopping(),
-            ServiceState::Vacant => self.vacant(at),
-            ServiceState::Starting => self.starting(at),
-            ServiceState::Probing { since, .. } => self.probing(at, since),
-            ServiceState::Failed { reason, told } => self.failed(at, reason, told),
+            ServiceState::Preparing { since, cleared } => {
+                self.advance_preparing(context, since, cleared)
+            }
+            ServiceState::Draining(drain) => self.advance_draining(context, drain),
+            ServiceState::Stopping => self.advance_stopping(),
+            ServiceState::Vacant => self.advance_vacant(context),
+            ServiceState::Starting => self.advance_starting(context),
+            ServiceState::Probing { since, .. } => self.advance_probing(context, since),
+            ServiceState::Failed { reason, is_logged: told } => {
+                self.advance_failed(context, reason, told)
+            }
         }
-        self.follow_spare(at);
-        self.share_assets(at);
-        self.copy_ahead(at.library);
-        self.follow_hooks(at.now);
-        self.follow_files(at.library);
-        self.wake_at = self.next_wake(at);
+        self.follow_spare(context);
+        self.share_assets(context);
+        self.copy_ahead(context.release_manager);
+        self.follow_hooks(context.now);
+        self.update_files_report(context.release_manager);
+        self.wake_at = self.next_wake(context);
     }
 
     /// Panics if the state contradicts the journal.
     pub(in crate::agent) fn check(&self) {
         assertion::invariant(
-            !self.state.is_under_permit() || self.journal.begun().is_some(),
+            !self.state.is_under_permit() || self.journal.begun_permit().is_some(),
             || format!("{} is in {:?} without a permit that has begun", self.group, self.state),
         );
         let records = matches!(self.state, ServiceState::Recording(_));

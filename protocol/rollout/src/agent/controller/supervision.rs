@@ -1,33 +1,33 @@
 //! Supervision without a permit: keeps the service running, and installs the release of a new member.
 
 use crate::agent::journal::{Journal, JournalStep};
-use crate::agent::service::Process;
-use crate::fleet::command::Command;
-use crate::fleet::group::Standing;
+use crate::agent::service::InstanceProcess;
+use crate::cluster::command::ClusterCommand;
+use crate::cluster::group::MemberState;
 
-use super::assignment::Access;
-use super::output::{Balance, ServiceAction};
+use super::assignment::VariableAccess;
+use super::output::{BalancerInstruction, ServiceAction};
 use super::state::AfterRecording;
-use super::{Context, ServiceController};
+use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
-    pub(super) fn has_business(&self) -> bool {
-        self.assignment.held.is_some() || self.may_enroll() || self.is_misstated()
+    pub(super) fn has_pending_proposal(&self) -> bool {
+        self.assignment.held.is_some() || self.may_enroll() || self.is_outdated_unrecorded()
     }
 
     fn may_enroll(&self) -> bool {
-        (self.assignment.standing == Standing::New || self.has_caught_up())
+        (self.assignment.member_state == MemberState::New || self.has_caught_up())
             && self.installed_ready_since().is_some()
     }
 
-    pub(super) fn steady(&mut self, at: Context<'_>) {
-        self.follow_readiness(at);
+    pub(super) fn advance_steady(&mut self, context: ControllerContext<'_>) {
+        self.follow_readiness(context);
         if let Some(held) = self.assignment.held.clone() {
-            return self.evaluate(at, &held);
+            return self.advance_permit(context, &held);
         }
         // Until the log has confirmed this incarnation, its state is old: a permit may have come since, and the node
         // may count by now.
-        if at.incarnation.is_some() {
+        if context.incarnation.is_some() {
             // The permit is closed, so nothing is asked or begun under it.
             let journal = Journal {
                 step: JournalStep::Nothing,
@@ -39,58 +39,66 @@ impl ServiceController {
                 self.journal = journal;
                 self.persist();
             }
-            if self.adopts_what_runs(at)
-                || self.installs_without_permit(at)
-                || self.follows_switch(at)
-                || self.catches_up(at)
+            if self.try_adopt_running(context)
+                || self.try_install_without_permit(context)
+                || self.try_follow_switch(context)
+                || self.try_catch_up(context)
             {
                 return;
             }
         }
-        self.keep_running(at);
-        self.enroll(at);
-        self.tell_outdated(at);
+        self.keep_running(context);
+        self.enroll(context);
+        self.propose_outdated(context);
     }
 
-    pub(super) fn follow_readiness(&mut self, at: Context<'_>) {
+    pub(super) fn follow_readiness(&mut self, context: ControllerContext<'_>) {
         match &self.active.process {
-            Process::Running { ready_since: Some(_), .. } => {
-                self.tell_balancer(at.now, at.round, Balance::Up);
+            InstanceProcess::Running { ready_since: Some(_), .. } => {
+                self.instruct_balancer(context.now, context.round, BalancerInstruction::Up);
             }
-            Process::Running { unready: Some(reason), .. } => {
-                self.follow_ailment(at, reason.clone())
+            InstanceProcess::Running { unready: Some(reason), .. } => {
+                self.follow_probe_failure(context, reason.clone())
             }
-            Process::Stopped { reason: Some(reason) } | Process::SwitchedOff { reason } => {
+            InstanceProcess::Stopped { reason: Some(reason) }
+            | InstanceProcess::SwitchedOff { reason } => {
                 let reason = reason.clone();
-                self.tell_balancer(at.now, at.round, Balance::Down { reason });
+                self.instruct_balancer(
+                    context.now,
+                    context.round,
+                    BalancerInstruction::Down { reason },
+                );
             }
-            Process::Running { .. }
-            | Process::Stopped { .. }
-            | Process::Starting { .. }
-            | Process::Unknown => {}
+            InstanceProcess::Running { .. }
+            | InstanceProcess::Stopped { .. }
+            | InstanceProcess::Starting { .. }
+            | InstanceProcess::Unknown => {}
         }
     }
 
     /// Installs the release of a new member, which needs no permit.
-    fn installs_without_permit(&mut self, at: Context<'_>) -> bool {
-        let wanted =
-            self.assignment.installable.filter(|release| at.library.is_startable(*release));
-        let Some(wanted) = wanted else { return false };
-        let is_new = self.assignment.standing == Standing::New;
-        let other_runs = self.active.process.release().is_some_and(|release| release != wanted);
+    fn try_install_without_permit(&mut self, context: ControllerContext<'_>) -> bool {
+        let desired = self
+            .assignment
+            .installable
+            .filter(|release| context.release_manager.is_startable(*release));
+        let Some(desired) = desired else { return false };
+        let is_new = self.assignment.member_state == MemberState::New;
+        let other_runs = self.active.process.release().is_some_and(|release| release != desired);
         // A service that works may have users already, as after its adoption. It gets new settings under a permit.
-        let may_be_mended = self.active.process.is_failing()
-            && (self.lacks_settings(&self.active, wanted)
+        let restart_may_help = self.active.process.is_failing()
+            && (self.has_other_settings(&self.active, desired)
                 || (self.assignment.is_retry && self.active.may_be_outdated()));
-        let is_installed = self.journal.installed == Some(wanted) && !other_runs && !may_be_mended;
+        let is_installed =
+            self.journal.installed == Some(desired) && !other_runs && !restart_may_help;
         if !is_new
             || is_installed
-            || self.assignment.access != Access::Open
-            || self.active.process == Process::Unknown
+            || self.assignment.access != VariableAccess::Open
+            || self.active.process == InstanceProcess::Unknown
         {
             return false;
         }
-        self.target = Some(wanted);
+        self.target = Some(desired);
         if self.active.process.release().is_some() {
             self.stop()
         } else {
@@ -101,13 +109,13 @@ impl ServiceController {
 
     /// Records the running release as installed. A journal from a restored disk names an older release, which would be
     /// started after the next crash.
-    fn adopts_what_runs(&mut self, at: Context<'_>) -> bool {
-        let Process::Running { release, .. } = self.active.process else { return false };
+    fn try_adopt_running(&mut self, context: ControllerContext<'_>) -> bool {
+        let InstanceProcess::Running { release, .. } = self.active.process else { return false };
         // A new member may only run the release that it is to install, for example that of an adopted service.
-        let is_new = self.assignment.standing == Standing::New;
+        let is_new = self.assignment.member_state == MemberState::New;
         let is_other = is_new && self.assignment.installable != Some(release);
         let known = self.journal.installed == Some(release);
-        if is_other || known || !at.library.is_staged(release) {
+        if is_other || known || !context.release_manager.is_staged(release) {
             return false;
         }
         self.journal.installed = Some(release);
@@ -115,33 +123,36 @@ impl ServiceController {
         true
     }
 
-    pub(super) fn keep_running(&mut self, at: Context<'_>) {
+    pub(super) fn keep_running(&mut self, context: ControllerContext<'_>) {
         let Some(installed) = self.journal.installed else { return };
-        if self.may_start_installed(at) && self.active.starts(at.now, installed) {
-            self.service(ServiceAction::Start { release: installed });
+        if self.may_start_installed(context) && self.active.try_start(context.now, installed) {
+            self.act_on_active(ServiceAction::Start { release: installed });
         }
     }
 
     /// Proposes to record which settings the node has changed since the service was started.
-    fn tell_outdated(&mut self, at: Context<'_>) {
-        let Some(incarnation) = at.incarnation.filter(|_| self.is_misstated()) else { return };
-        if self.repeat_due(at.now) {
+    fn propose_outdated(&mut self, context: ControllerContext<'_>) {
+        let Some(incarnation) = context.incarnation.filter(|_| self.is_outdated_unrecorded())
+        else {
+            return;
+        };
+        if self.take_repeat(context.now) {
             let (group, changed) = (self.group.clone(), self.outdated());
-            self.propose(Command::Outdated { group, changed, incarnation });
+            self.propose(ClusterCommand::Outdated { group, changed, incarnation });
         }
     }
 
-    fn is_misstated(&self) -> bool {
-        let running = matches!(self.active.process, Process::Running { .. });
+    fn is_outdated_unrecorded(&self) -> bool {
+        let running = matches!(self.active.process, InstanceProcess::Running { .. });
         running && self.outdated() != self.assignment.outdated
     }
 
-    fn enroll(&mut self, at: Context<'_>) {
-        let Some(incarnation) = at.incarnation else { return };
+    fn enroll(&mut self, context: ControllerContext<'_>) {
+        let Some(incarnation) = context.incarnation else { return };
         let Some(release) = self.journal.installed.filter(|_| self.may_enroll()) else { return };
-        if self.steady_condition(at.now).is_available() && self.repeat_due(at.now) {
+        if self.steady_condition(context.now).is_available() && self.take_repeat(context.now) {
             let (group, rollout) = (self.group.clone(), self.assignment.last_rollout);
-            self.propose(Command::Enroll { group, release, rollout, incarnation });
+            self.propose(ClusterCommand::Enroll { group, release, rollout, incarnation });
         }
     }
 }

@@ -3,38 +3,38 @@
 //!
 //! A port comes with a new daemon, which goes on under the same permit as after a crash. Until then, nothing starts in the slot.
 
-use crate::agent::balancer::Traffic;
-use crate::agent::service::Process;
-use crate::fleet::command::{CloseProof, Command};
-use crate::fleet::group::Standing;
+use crate::agent::balancer::InstanceTraffic;
+use crate::agent::service::InstanceProcess;
+use crate::cluster::command::{CloseProof, ClusterCommand};
+use crate::cluster::group::MemberState;
 use crate::slot::Slot;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
 
 use super::state::ServiceState;
-use super::{Context, ServiceController};
+use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
     /// Whether a slot is to get another port, or to go.
-    pub(super) fn is_moving(&self, slot: Slot) -> bool {
+    pub(super) fn is_changing_port(&self, slot: Slot) -> bool {
         slot.pick(self.assignment.moving_slots)
     }
 
     /// Whether the holder of a permit starts nothing after its drain.
     pub(super) fn stays_vacant(&self) -> bool {
         self.moving_under().is_some()
-            && (self.assignment.leaves
-                || (self.is_moving(self.active.slot) && !self.loses_active_slot()))
+            && (self.assignment.leaves_group
+                || (self.is_changing_port(self.active.slot) && !self.loses_active_slot()))
     }
 
     /// Whether the users must first move to the other slot, because this one is to go.
     fn loses_active_slot(&self) -> bool {
-        self.active.slot == Slot::Second && self.assignment.loses_second
+        self.active.slot == Slot::Second && self.assignment.loses_second_port
     }
 
     /// Whether the holder takes the port before it begins. The web server of files has both ports open, so that takes nothing away.
     pub(super) fn awaits_port_of_files(&self) -> bool {
-        self.is_moving(self.active.slot)
+        self.is_changing_port(self.active.slot)
             && self.files.switches_to.is_some()
             && self.assignment.held.is_some()
     }
@@ -53,7 +53,8 @@ impl ServiceController {
                 );
             return self.is_spare_empty() && self.writes == 0 && is_harmless;
         }
-        let gets_nothing = matches!(self.traffic(&self.active, now), Traffic::Nowhere { .. });
+        let gets_nothing =
+            matches!(self.traffic(&self.active, now), InstanceTraffic::Nowhere { .. });
         match self.state {
             _ if self.loses_active_slot() => false,
             ServiceState::Vacant => true,
@@ -63,30 +64,34 @@ impl ServiceController {
                     || (gets_nothing && self.active.ready_since().is_none())
             }
             ServiceState::Probing { .. } => gets_nothing && self.waits_for_balancer(now),
-            _ if self.assignment.standing == Standing::New => {
+            _ if self.assignment.member_state == MemberState::New => {
                 self.active.process.is_failing()
-                    || matches!(self.active.process, Process::Stopped { .. })
+                    || matches!(self.active.process, InstanceProcess::Stopped { .. })
             }
             _ => self.awaits_port_of_files(),
         }
     }
 
-    pub(super) fn vacant(&mut self, at: Context<'_>) {
+    pub(super) fn advance_vacant(&mut self, context: ControllerContext<'_>) {
         if !self.stays_vacant() {
             return self.record_and_start();
         }
-        if let Some((permit, incarnation)) = self.permit().zip(at.incarnation)
-            && self.assignment.leaves
-            && self.repeat_due(at.now)
+        if let Some((permit, incarnation)) = self.permit().zip(context.incarnation)
+            && self.assignment.leaves_group
+            && self.take_repeat(context.now)
         {
-            self.propose(Command::Close { permit, incarnation, proof: CloseProof::Left(()) });
+            self.propose(ClusterCommand::Close {
+                permit,
+                incarnation,
+                proof: CloseProof::Left(()),
+            });
         }
     }
 
     /// Returns the names of the settings that a restart would apply.
     pub(super) fn outdated(&self) -> Option<String> {
         let port = self
-            .is_moving(self.active.slot)
+            .is_changing_port(self.active.slot)
             .then(|| self.active.slot.pick(["port", "second_port"]).to_owned());
         self.active.outdated.clone().or(port)
     }

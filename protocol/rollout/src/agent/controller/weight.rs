@@ -1,11 +1,11 @@
 //! Weight of the service in its balancers: full, unless the service is a canary.
 
-use crate::fleet::canary::{CanaryStage, Weight};
+use crate::cluster::canary::{CanaryStage, Weight};
 use baton_base::mutant::{self, Mutant};
 
 use super::output::ServiceAction;
 use super::spare::SpareState;
-use super::{Context, ServiceController};
+use super::{ControllerContext, ServiceController};
 
 impl ServiceController {
     /// Continues with the weight of the previous incarnation. The log on this node's disk may be older than the rollout.
@@ -16,10 +16,12 @@ impl ServiceController {
     }
 
     /// Passes on the weight that follows from the log, once this incarnation knows the log.
-    pub(super) fn follow_weight(&mut self, at: Context<'_>) {
-        if at.incarnation.is_some() {
+    pub(super) fn follow_weight(&mut self, context: ControllerContext<'_>) {
+        if context.incarnation.is_some() {
             self.set_weight(self.assigned_weight());
-            if let Some(rest) = self.rest_of_canary().filter(|it| *it != self.spare.weight) {
+            if let Some(rest) =
+                self.spare_weight_beside_canary().filter(|it| *it != self.spare.weight)
+            {
                 self.spare.weight = rest;
                 self.outputs.push_back(self.spare.action(ServiceAction::SetWeight(rest)));
             }
@@ -27,11 +29,11 @@ impl ServiceController {
     }
 
     /// Returns the weight with which the spare serves those users of this server that the canary in the active slot is not to get.
-    pub(super) fn rest_of_canary(&self) -> Option<Weight> {
+    pub(super) fn spare_weight_beside_canary(&self) -> Option<Weight> {
         let is_stable = |stage: &CanaryStage| {
             self.spare.process.release() == Some(stage.stable) && !self.spare.process.is_failing()
         };
-        let rest = self.assignment.canary.filter(is_stable)?.rest;
+        let rest = self.assignment.canary.filter(is_stable)?.stable_weight;
         rest.filter(|_| {
             self.spare_state == SpareState::InUse && self.assigned_weight() < Weight::FULL
         })
@@ -46,7 +48,7 @@ impl ServiceController {
 
     fn set_weight(&mut self, weight: Weight) {
         if core::mem::replace(&mut self.active.weight, weight) != weight {
-            self.service(ServiceAction::SetWeight(weight));
+            self.act_on_active(ServiceAction::SetWeight(weight));
         }
     }
 }

@@ -2,19 +2,19 @@
 
 use core::time::Duration;
 
-use crate::agent::report::Condition;
-use crate::behind::RETURNS_WITHIN;
-use crate::fleet::group::Standing;
+use crate::agent::report::ServiceCondition;
+use crate::cluster::group::MemberState;
+use crate::external_balancer::REGISTRATION_DELAY;
 use baton_base::time::Instant;
 
-use super::drain::{CHECK_EVERY, Drain, Progress, return_delay};
-use super::output::{Balance, ServiceAction};
+use super::drain::{CHECK_INTERVAL, Drain, DrainProgress, return_delay};
+use super::output::{BalancerInstruction, ServiceAction};
 use super::state::{AfterRecording, ServiceState};
-use super::{Context, ServiceController};
+use super::{ControllerContext, ServiceController};
 
 /// Use of a service by its balancers, as far as maintenance decides about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
+pub enum ServiceUsage {
     /// Balancers send requests while the service is ready.
     InUse,
     /// An earlier incarnation may have withdrawn the service. Its balancers are not told to send again.
@@ -25,31 +25,31 @@ pub enum Usage {
 
 impl ServiceController {
     /// Follows a change of the maintenance on this node.
-    pub fn set_usage(&mut self, at: Context<'_>, usage: Usage) {
+    pub fn set_usage(&mut self, context: ControllerContext<'_>, usage: ServiceUsage) {
         if self.usage == usage {
             return;
         }
         self.usage = usage;
         let watched = self.withdrawal.take().is_some();
         match usage {
-            Usage::Withdrawn => {
-                self.withdrawal = Some(Drain::new(at.now));
-                self.tell_balancer(at.now, at.round, Balance::Drain);
-                self.service(ServiceAction::WatchConnections(true));
+            ServiceUsage::Withdrawn => {
+                self.withdrawal = Some(Drain::new(context.now));
+                self.instruct_balancer(context.now, context.round, BalancerInstruction::Drain);
+                self.act_on_active(ServiceAction::WatchConnections(true));
             }
-            Usage::InUse | Usage::Undecided if watched => {
-                self.service(ServiceAction::WatchConnections(false));
+            ServiceUsage::InUse | ServiceUsage::Undecided if watched => {
+                self.act_on_active(ServiceAction::WatchConnections(false));
             }
-            Usage::InUse | Usage::Undecided => {}
+            ServiceUsage::InUse | ServiceUsage::Undecided => {}
         }
-        if usage == Usage::InUse {
+        if usage == ServiceUsage::InUse {
             self.active.restart.reset(); // a person has worked on the server, so a dead service is worth another start
         }
-        self.advance(at);
+        self.advance(context);
     }
 
     /// Returns the use of the service that the node's maintenance allows.
-    pub fn usage(&self) -> Usage {
+    pub fn usage(&self) -> ServiceUsage {
         self.usage
     }
 
@@ -60,33 +60,33 @@ impl ServiceController {
 
     /// Returns whether the service is proven ready, and used by its balancers again. A service that does not count for
     /// its group is not waited for. `was_withdrawn` says whether the maintenance has taken the services out.
-    pub fn is_restored(&self, at: Context<'_>, was_withdrawn: bool) -> bool {
-        let spec = self.active.spec(at.library);
+    pub fn is_restored(&self, context: ControllerContext<'_>, was_withdrawn: bool) -> bool {
+        let spec = self.active.spec(context.release_manager);
         // A service that has run all along may be about to restart, so only the time since its return counts.
-        let ready = self.installed_ready_since().map(|ready| ready.max(self.active.told_at));
+        let ready = self.installed_ready_since().map(|ready| ready.max(self.active.instructed_at));
         let proven = ready.is_some_and(|ready| {
-            at.now >= self.proven_at(ready, spec)
+            context.now >= self.proven_at(ready, spec)
                 && !(was_withdrawn
-                    && self.assignment.is_behind
-                    && at.now < ready.after(self.time_to_return(at)))
+                    && self.assignment.has_external_balancer
+                    && context.now < ready.after(self.time_to_return(context)))
         });
         // A server that has missed a switch shifts as it returns. Its balancers know nothing of the new slot yet.
         let is_shifting = self.state == ServiceState::Recording(AfterRecording::Shift);
-        let is_used = self.usage == Usage::InUse
+        let is_used = self.usage == ServiceUsage::InUse
             && !is_shifting
             && !self.stays_withdrawn()
             && self.state != ServiceState::Stopping
-            && self.is_sent_to(at.now);
+            && self.receives_traffic(context.now);
         // An absent server counts again as soon as the leader hears of it.
-        matches!(self.assignment.standing, Standing::New | Standing::Quarantined)
+        matches!(self.assignment.member_state, MemberState::New | MemberState::Quarantined)
             || (proven && is_used)
     }
 
     /// Returns the time that a balancer which no node reads needs to take this server back.
-    pub fn time_to_return(&self, at: Context<'_>) -> Duration {
-        let spec = self.active.spec(at.library);
-        match (self.assignment.is_behind, self.assignment.watched) {
-            (true, _) => spec.and_then(|it| it.drain.return_delay).unwrap_or(RETURNS_WITHIN),
+    pub fn time_to_return(&self, context: ControllerContext<'_>) -> Duration {
+        let spec = self.active.spec(context.release_manager);
+        match (self.assignment.has_external_balancer, self.assignment.watched) {
+            (true, _) => spec.and_then(|it| it.drain.return_delay).unwrap_or(REGISTRATION_DELAY),
             (false, true) => Duration::ZERO,
             (false, false) => return_delay(spec),
         }
@@ -94,41 +94,45 @@ impl ServiceController {
 
     /// Returns the drain for maintenance, unless it has ended.
     fn open_withdrawal(&self) -> Option<Drain> {
-        self.withdrawal.filter(|drain| !matches!(drain.progress, Progress::Ended { .. }))
+        self.withdrawal.filter(|drain| !matches!(drain.progress, DrainProgress::Ended { .. }))
     }
 
-    pub(super) fn follow_withdrawal(&mut self, at: Context<'_>) {
+    pub(super) fn follow_withdrawal(&mut self, context: ControllerContext<'_>) {
         let Some(mut drain) = self.open_withdrawal() else { return };
-        if self.move_sticky_clients(at) {
-            drain.ask_again(at.now);
+        if self.move_sticky_clients(context) {
+            drain.restart_wait(context.now);
         }
-        drain = self.check_drain(drain, &self.active, at);
+        drain = self.check_drain(drain, &self.active, context);
         if self.active.process.release().is_none() {
-            drain.progress = Progress::Ended { left_open: 0 };
+            drain.progress = DrainProgress::Ended { left_open: 0 };
         }
         self.withdrawal = Some(drain);
         if self.open_withdrawal().is_none() {
-            self.service(ServiceAction::WatchConnections(false));
-            self.tell_balancer(at.now, at.round, Balance::Out);
+            self.act_on_active(ServiceAction::WatchConnections(false));
+            self.instruct_balancer(context.now, context.round, BalancerInstruction::Out);
         }
     }
 
     /// Returns when a withdrawal must be checked again.
     pub(super) fn withdrawal_due(&self, now: Instant) -> Option<Instant> {
-        self.open_withdrawal().map(|_| now.after(CHECK_EVERY))
+        self.open_withdrawal().map(|_| now.after(CHECK_INTERVAL))
     }
 
     /// Returns the status of the service during maintenance.
-    pub(super) fn withdrawal_condition(&self) -> Condition {
-        let Some(drain) = self.withdrawal else { return Condition::moving("in maintenance", 0) };
+    pub(super) fn withdrawal_condition(&self) -> ServiceCondition {
+        let Some(drain) = self.withdrawal else {
+            return ServiceCondition::moving("in maintenance", 0);
+        };
         match drain.progress {
-            Progress::Ended { left_open } => Condition::moving("in maintenance", left_open),
-            Progress::AwaitsBalancers | Progress::AwaitsConnections(_) => {
-                Condition::moving(&drain.in_words("draining for maintenance"), 0)
+            DrainProgress::Ended { left_open } => {
+                ServiceCondition::moving("in maintenance", left_open)
             }
-            Progress::Stuck(obstacle) => {
-                Condition::Undrained { obstacle: self.describe(obstacle, &self.active) }
+            DrainProgress::AwaitsBalancers | DrainProgress::AwaitsConnections(_) => {
+                ServiceCondition::moving(&drain.describe("draining for maintenance"), 0)
             }
+            DrainProgress::Stuck(obstacle) => ServiceCondition::Undrained {
+                obstacle: self.describe_blocker(obstacle, &self.active),
+            },
         }
     }
 }

@@ -5,9 +5,9 @@
 
 use core::time::Duration;
 
-use crate::agent::report::Condition;
+use crate::agent::report::ServiceCondition;
 use crate::agent::service::WorkerState;
-use crate::fleet::group::Standing;
+use crate::cluster::group::MemberState;
 use baton_base::limits::REASON_BYTES_MAX;
 use baton_base::text;
 use baton_base::time::Instant;
@@ -68,11 +68,11 @@ impl WorkerHealth {
 }
 
 /// Time within which a second failure shows that the workers keep failing.
-const REPEATS_WITHIN: Duration = Duration::from_secs(300);
+const REPEATED_FAILURE_WINDOW: Duration = Duration::from_secs(300);
 
 /// Failures of workers that run for a while in between. They are reported, and decide nothing.
 #[derive(Debug, Default)]
-pub(super) struct WorkerRelapses {
+pub(super) struct RecurringWorkerFailures {
     /// Last time at which they were seen to have failed.
     failed_at: Option<Instant>,
     has_run_since: bool,
@@ -80,14 +80,14 @@ pub(super) struct WorkerRelapses {
     repeated: Option<(String, Instant)>,
 }
 
-impl WorkerRelapses {
+impl RecurringWorkerFailures {
     pub(super) fn observe(&mut self, now: Instant, state: &WorkerState) {
         self.repeated.take_if(|(_, until)| now >= *until);
         match state {
             WorkerState::Failed(reason) => {
                 let run = self.failed_at.replace(now).map(|last| now.since(last));
                 if core::mem::take(&mut self.has_run_since)
-                    && let Some(run) = run.filter(|run| *run <= REPEATS_WITHIN)
+                    && let Some(run) = run.filter(|run| *run <= REPEATED_FAILURE_WINDOW)
                 {
                     let reason = format!("again and again, {reason}");
                     self.repeated =
@@ -106,11 +106,13 @@ impl WorkerRelapses {
 
 impl ServiceController {
     /// Returns the status of a new member whose workers are not proven. An installation has no permit that could fail.
-    pub(super) fn worker_condition(&self) -> Option<Condition> {
+    pub(super) fn worker_condition(&self) -> Option<ServiceCondition> {
         let workers = &self.active.workers;
-        let waits = self.assignment.standing == Standing::New && !workers.is_proven();
+        let waits = self.assignment.member_state == MemberState::New && !workers.is_proven();
         waits.then(|| {
-            workers.failure().map_or(Condition::Settling, |reason| Condition::Dead { reason })
+            workers
+                .failure()
+                .map_or(ServiceCondition::Settling, |reason| ServiceCondition::Dead { reason })
         })
     }
 }

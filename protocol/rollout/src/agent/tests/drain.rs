@@ -3,37 +3,37 @@
 use super::holder::{Holder, PERMIT};
 use super::web;
 use crate::agent::Input;
-use crate::agent::balancer::{AgentLink, Traffic, TrafficUpdate};
-use crate::agent::controller::{Balance, ServiceAction};
+use crate::agent::balancer::{AgentCheckState, InstanceTraffic, TrafficUpdate};
+use crate::agent::controller::{BalancerInstruction, ServiceAction};
 use crate::agent::service::ServiceEvent;
 use crate::slot::Slot;
 use baton_base::id::{Round, Term};
 use baton_spec::service::parse;
 
-const STREAMS: Traffic = Traffic::Nowhere { sessions: 6, waiting: 0 };
+const STREAMS: InstanceTraffic = InstanceTraffic::Nowhere { sessions: 6, waiting: 0 };
 
 /// Creates a holder that has begun to drain a release whose `baton.toml` does not name the port.
 fn draining(watched: bool, drain: &str) -> Holder {
     let text =
         format!("[run]\ncommand = ['./web']\n[ready]\ncommand = ['./check']\n[drain]\n{drain}");
-    let mut holder = Holder::of(None, parse(&text).unwrap().spec.as_ref());
+    let mut holder = Holder::with_spec(None, parse(&text).unwrap().spec.as_ref());
     (holder.assignment.watched, holder.assignment.has_port) = (watched, true);
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted();
-    holder.echoed();
-    holder.confirmed(0);
-    assert!(holder.drains());
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant();
+    holder.echo_begin();
+    holder.persist_journal(0);
+    assert!(holder.has_drained());
     holder
 }
 
 /// Lets seconds pass in which the balancer is seen with this traffic.
-fn sees(holder: &mut Holder, traffic: Traffic, seconds: u64) {
+fn run_with_traffic(holder: &mut Holder, traffic: InstanceTraffic, seconds: u64) {
     let round = Round { term: Term(1), number: 1 };
-    let update = TrafficUpdate { traffic: [traffic; 2], round, agent: AgentLink::Works };
+    let update = TrafficUpdate { traffic: [traffic; 2], round, agent: AgentCheckState::Works };
     for _ in 0..seconds {
-        holder.take(Input::TrafficUpdate(Some(PERMIT), web(), update));
-        holder.passes(1);
+        holder.handle(Input::TrafficUpdate(Some(PERMIT), web(), update));
+        holder.run_seconds(1);
     }
 }
 
@@ -42,26 +42,26 @@ fn stops(holder: &Holder) -> bool {
 }
 
 #[test]
-fn the_timeout_counts_from_the_moment_at_which_the_balancer_stops_sending() {
+fn timeout_starts_when_the_balancer_stops_sending() {
     let mut holder = draining(true, "");
-    sees(&mut holder, Traffic::Everywhere, 20);
-    sees(&mut holder, STREAMS, 29);
+    run_with_traffic(&mut holder, InstanceTraffic::Everywhere, 20);
+    run_with_traffic(&mut holder, STREAMS, 29);
     assert!(!stops(&holder));
-    let waits = holder.condition().unwrap().in_words();
+    let waits = holder.condition().unwrap().describe();
     assert_eq!(waits, "draining: open connections get up to 30s");
-    sees(&mut holder, STREAMS, 2);
-    assert!(stops(&holder) && !holder.failed());
+    run_with_traffic(&mut holder, STREAMS, 2);
+    assert!(stops(&holder) && !holder.has_failed());
     assert_eq!(holder.condition().unwrap().left_open(), Some(6));
 }
 
 #[test]
 fn requests_that_a_reloaded_balancer_has_sent_get_the_whole_timeout() {
     let mut holder = draining(true, "");
-    sees(&mut holder, STREAMS, 25);
-    sees(&mut holder, Traffic::Everywhere, 1);
-    sees(&mut holder, STREAMS, 29);
+    run_with_traffic(&mut holder, STREAMS, 25);
+    run_with_traffic(&mut holder, InstanceTraffic::Everywhere, 1);
+    run_with_traffic(&mut holder, STREAMS, 29);
     assert!(!stops(&holder));
-    sees(&mut holder, STREAMS, 2);
+    run_with_traffic(&mut holder, STREAMS, 2);
     assert!(stops(&holder));
 }
 
@@ -69,20 +69,20 @@ fn requests_that_a_reloaded_balancer_has_sent_get_the_whole_timeout() {
 fn a_balancer_that_sends_again_and_again_fails_the_drain() {
     let mut holder = draining(true, "");
     for _ in 0..4 {
-        sees(&mut holder, STREAMS, 20);
-        sees(&mut holder, Traffic::Everywhere, 1);
+        run_with_traffic(&mut holder, STREAMS, 20);
+        run_with_traffic(&mut holder, InstanceTraffic::Everywhere, 1);
     }
-    assert!(holder.failed() && !stops(&holder));
+    assert!(holder.has_failed() && !stops(&holder));
 }
 
 #[test]
 fn connections_at_the_port_of_the_group_are_waited_for() {
     let mut holder = draining(false, "");
-    holder.passes(1);
-    holder.counts(1, None);
-    holder.passes(20);
+    holder.run_seconds(1);
+    holder.report_connections(1, None);
+    holder.run_seconds(20);
     assert!(!stops(&holder));
-    holder.counts(0, None);
+    holder.report_connections(0, None);
     assert!(stops(&holder));
     assert_eq!(holder.condition().unwrap().left_open(), None);
 }
@@ -90,36 +90,36 @@ fn connections_at_the_port_of_the_group_are_waited_for() {
 #[test]
 fn one_late_connection_only_delays_the_stop() {
     let mut holder = draining(false, "");
-    holder.counts(5, None);
-    holder.passes(29);
+    holder.report_connections(5, None);
+    holder.run_seconds(29);
     for age in 0..5 {
-        holder.counts(6, Some(age));
-        holder.passes(1);
+        holder.report_connections(6, Some(age));
+        holder.run_seconds(1);
     }
     assert!(!stops(&holder));
-    holder.counts(6, Some(5));
-    assert!(stops(&holder) && !holder.failed());
+    holder.report_connections(6, Some(5));
+    assert!(stops(&holder) && !holder.has_failed());
 }
 
 #[test]
 fn connections_that_keep_arriving_from_an_unread_balancer_fail_the_drain() {
     let mut holder = draining(false, "");
     for second in 0..41 {
-        holder.counts(3, Some(second % 4));
-        holder.passes(1);
+        holder.report_connections(3, Some(second % 4));
+        holder.run_seconds(1);
     }
-    assert!(holder.failed() && !stops(&holder));
+    assert!(holder.has_failed() && !stops(&holder));
 }
 
 #[test]
 fn the_open_probes_of_a_service_that_hangs_do_not_fail_its_drain() {
     let mut holder = draining(false, "");
     for _ in 0..32 {
-        holder.probe_failed();
-        holder.counts(1, Some(1));
-        holder.passes(1);
+        holder.fail_probe();
+        holder.report_connections(1, Some(1));
+        holder.run_seconds(1);
     }
-    assert!(stops(&holder) && !holder.failed());
+    assert!(stops(&holder) && !holder.has_failed());
 }
 
 #[test]
@@ -128,30 +128,32 @@ fn a_timeout_of_zero_waits_for_no_connection() {
 }
 
 #[test]
-fn a_release_can_keep_its_connections_except_on_the_way_back() {
+fn release_can_keep_its_connections_except_in_a_rollback() {
     for goes_back in [false, true] {
         let mut holder = draining(true, "on_timeout = 'fail'");
-        holder.assignment.held.as_mut().unwrap().goes_back = goes_back;
-        holder.told();
-        sees(&mut holder, STREAMS, 32);
-        assert_eq!((stops(&holder), holder.failed()), (goes_back, !goes_back));
+        holder.assignment.held.as_mut().unwrap().is_rollback = goes_back;
+        holder.sync_log();
+        run_with_traffic(&mut holder, STREAMS, 32);
+        assert_eq!((stops(&holder), holder.has_failed()), (goes_back, !goes_back));
     }
 }
 
 #[test]
-fn files_are_switched_without_a_drain_and_leave_the_balancer_at_their_first_failed_probe() {
-    let mut holder = Holder::of(None, parse("[files]").unwrap().spec.as_ref());
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted();
-    holder.echoed();
-    holder.confirmed(0);
-    holder.confirmed(1);
+fn files_switch_without_a_drain_and_go_down_on_a_failed_probe() {
+    let mut holder = Holder::with_spec(None, parse("[files]").unwrap().spec.as_ref());
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant();
+    holder.echo_begin();
+    holder.persist_journal(0);
+    holder.persist_journal(1);
     let release = Holder::new_release();
     assert!(holder.actions.contains(&ServiceAction::Start { release }));
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
-    assert!(!holder.drains() && !stops(&holder));
-    holder.probe_failed();
-    let is_down = |it: &ServiceAction| matches!(it, ServiceAction::Balance(Balance::Down { .. }));
+    holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Started { release }));
+    assert!(!holder.has_drained() && !stops(&holder));
+    holder.fail_probe();
+    let is_down = |action: &ServiceAction| {
+        matches!(action, ServiceAction::Balance(BalancerInstruction::Down { .. }))
+    };
     assert!(holder.actions.iter().any(is_down), "{:?}", holder.actions);
 }

@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{mesh, web};
-use crate::agent::controller::{Assignment, Balance, HeldPermit, ServiceAction};
+use crate::agent::controller::{Assignment, BalancerInstruction, HeldPermit, ServiceAction};
 use crate::agent::desired_state::DesiredState;
 use crate::agent::journal::{Journal, JournalStep};
 use crate::agent::maintenance::HeldMaintenance;
-use crate::agent::releases::{Contents, StoreCommand, StoreEvent};
-use crate::agent::report::Condition;
+use crate::agent::releases::{ManifestContents, StoreCommand, StoreEvent};
+use crate::agent::report::ServiceCondition;
 use crate::agent::service::{Connections, ServiceEvent};
 use crate::agent::{Agent, Input, Output};
-use crate::fleet::command::{CloseProof, Command};
-use crate::fleet::group::Standing;
-use crate::fleet::permit::PermitPhase;
-use crate::fleet::tests::test_signer;
+use crate::cluster::command::{CloseProof, ClusterCommand};
+use crate::cluster::group::MemberState;
+use crate::cluster::permit::PermitPhase;
+use crate::cluster::tests::test_signer;
 use crate::slot::Slot;
 use baton_base::codec;
 use baton_base::disk::{DiskKey, WriteToken};
@@ -62,7 +62,7 @@ pub(super) fn signed(sequence: u64) -> SignedHeader {
     test_signer().1.sign(&header)
 }
 
-pub(super) fn leased(phase: PermitPhase) -> HeldPermit {
+pub(super) fn held_permit(phase: PermitPhase) -> HeldPermit {
     let release = Holder::new_release();
     let rollout = RolloutId::default();
     HeldPermit {
@@ -73,7 +73,7 @@ pub(super) fn leased(phase: PermitPhase) -> HeldPermit {
         failed: false,
         may_start: true,
         restart: false,
-        goes_back: false,
+        is_rollback: false,
         prepares: false,
     }
 }
@@ -85,33 +85,33 @@ pub(super) struct Holder {
     pub(super) assignment: Assignment,
     pub(super) incarnation: Incarnation,
     /// Whether the last probe succeeded. Probes succeed until another event happens.
-    well: bool,
+    is_healthy: bool,
     /// Result of each check of a release.
     pub(super) damage: Option<String>,
     /// Journals to write, in order, except those that only record a question.
     pub(super) journals: Vec<(WriteToken, Journal)>,
-    questions: Vec<WriteToken>,
+    request_writes: Vec<WriteToken>,
     /// Open permit for maintenance.
     pub(super) maintenance: Option<HeldMaintenance>,
     /// Groups in which the server was out of service before its maintenance.
-    pub(super) ill_in: BTreeSet<GroupName>,
+    pub(super) unhealthy_in: BTreeSet<GroupName>,
     /// Journals of the maintenance to write.
     pub(super) maintenance_writes: Vec<WriteToken>,
     pub(super) actions: Vec<ServiceAction>,
-    pub(super) proposals: Vec<Command>,
+    pub(super) proposals: Vec<ClusterCommand>,
 }
 
 impl Holder {
     pub(super) fn new(begun: Option<PermitId>) -> Self {
-        Self::of(begun, None)
+        Self::with_spec(begun, None)
     }
 
     /// Creates the same node with a service definition.
-    pub(super) fn of(begun: Option<PermitId>, service: Option<&ServiceSpec>) -> Self {
-        Self::run_by(begun.map_or(JournalStep::Nothing, JournalStep::Begun), service)
+    pub(super) fn with_spec(begun: Option<PermitId>, service: Option<&ServiceSpec>) -> Self {
+        Self::with_journal_step(begun.map_or(JournalStep::Nothing, JournalStep::Begun), service)
     }
 
-    pub(super) fn run_by(step: JournalStep, service: Option<&ServiceSpec>) -> Self {
+    pub(super) fn with_journal_step(step: JournalStep, service: Option<&ServiceSpec>) -> Self {
         Self::start(step, service, None)
     }
 
@@ -138,15 +138,15 @@ impl Holder {
             ),
             now: Instant::ZERO,
             assignment: Assignment {
-                standing: Standing::Counted,
+                member_state: MemberState::Counted,
                 installable: Some(old.id()),
-                wanted: None,
+                catch_up_release: None,
                 last_rollout: None,
                 min_healthy: Duration::from_secs(1),
                 attempt: None,
                 held: None,
                 watched: false,
-                is_behind: false,
+                has_external_balancer: false,
                 may_be_down: false,
                 is_retry: false,
                 has_hooks: false,
@@ -160,38 +160,38 @@ impl Holder {
                 access: Default::default(),
                 side_by_side: None,
                 moving_slots: [false; 2],
-                loses_second: false,
-                leaves: false,
+                loses_second_port: false,
+                leaves_group: false,
                 running: None,
                 standby: None,
                 assets_of: None,
                 upcoming: None,
-                goes_back: false,
+                is_rollback: false,
                 shares_failures: false,
-                is_last: false,
+                is_last_server: false,
                 visit: Default::default(),
                 site: None,
             },
             incarnation: INCARNATION,
-            well: false,
+            is_healthy: false,
             damage: None,
             journals: Vec::new(),
-            questions: Vec::new(),
+            request_writes: Vec::new(),
             maintenance: None,
-            ill_in: BTreeSet::new(),
+            unhealthy_in: BTreeSet::new(),
             maintenance_writes: Vec::new(),
             actions: Vec::new(),
             proposals: Vec::new(),
         };
         for header in [old, new] {
-            let contents = Contents { chunks: Arc::new([]), service: service.cloned() };
+            let contents = ManifestContents { chunks: Arc::new([]), service: service.cloned() };
             let present = StoreEvent::Present { header, contents, origin: false };
-            holder.take(Input::Store(present));
+            holder.handle(Input::Store(present));
         }
         holder
     }
 
-    pub(super) fn old() -> ReleaseId {
+    pub(super) fn old_release() -> ReleaseId {
         signed(1).id()
     }
 
@@ -199,9 +199,9 @@ impl Holder {
         signed(2).id()
     }
 
-    pub(super) fn take(&mut self, input: Input) {
+    pub(super) fn handle(&mut self, input: Input) {
         if let Input::Service(_, event) = &input {
-            self.well = matches!(event, ServiceEvent::Probed(Ok(())));
+            self.is_healthy = matches!(event, ServiceEvent::Probed(Ok(())));
         }
         self.agent.handle(self.now, input);
         while let Some(output) = self.agent.poll_output() {
@@ -215,7 +215,7 @@ impl Holder {
                         assert_eq!(*key, DiskKey::Journal(web()));
                         let journal: Journal = codec::decode(value.as_ref().unwrap()).unwrap();
                         match journal.step {
-                            JournalStep::Asked(..) => self.questions.push(batch.token),
+                            JournalStep::Asked(..) => self.request_writes.push(batch.token),
                             _ => self.journals.push((batch.token, journal)),
                         }
                     }
@@ -231,129 +231,141 @@ impl Holder {
         }
     }
 
-    pub(super) fn told(&mut self) {
+    pub(super) fn sync_log(&mut self) {
         let desired = DesiredState {
             incarnation: Some(self.incarnation),
             assignments: [(web(), self.assignment.clone())].into(),
             maintenance: self.maintenance.clone(),
             ..DesiredState::default()
         };
-        self.take(Input::DesiredState(Box::new(desired)));
+        self.handle(Input::DesiredState(Box::new(desired)));
     }
 
-    pub(super) fn granted(&mut self) {
-        self.granted_at(PermitPhase::Granted);
-        self.noted();
+    pub(super) fn grant(&mut self) {
+        self.grant_in_phase(PermitPhase::Granted);
+        self.persist_request();
     }
 
     /// Confirms that the question is on disk.
-    pub(super) fn noted(&mut self) {
-        for token in core::mem::take(&mut self.questions) {
-            self.take(Input::Persisted(token));
+    pub(super) fn persist_request(&mut self) {
+        for token in core::mem::take(&mut self.request_writes) {
+            self.handle(Input::Persisted(token));
         }
     }
 
-    pub(super) fn granted_at(&mut self, phase: PermitPhase) {
-        self.assignment.held = Some(leased(phase));
-        self.told();
+    pub(super) fn grant_in_phase(&mut self, phase: PermitPhase) {
+        self.assignment.held = Some(held_permit(phase));
+        self.sync_log();
     }
 
-    pub(super) fn runs(&mut self, release: Option<ReleaseId>) {
-        self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Found { running: release }));
+    pub(super) fn find_running(&mut self, release: Option<ReleaseId>) {
+        self.handle(Input::Service(
+            Slot::First.with_name(&web()),
+            ServiceEvent::Found { running: release },
+        ));
         if release.is_some() {
-            self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
+            self.handle(Input::Service(
+                Slot::First.with_name(&web()),
+                ServiceEvent::Probed(Ok(())),
+            ));
         }
     }
 
-    pub(super) fn passes(&mut self, seconds: u64) {
+    pub(super) fn run_seconds(&mut self, seconds: u64) {
         for _ in 0..seconds * 4 {
             self.now = self.now.after(Duration::from_millis(250));
-            self.take(Input::Timeout);
-            if self.well {
-                self.probed();
+            self.handle(Input::Timeout);
+            if self.is_healthy {
+                self.pass_probe();
             }
         }
     }
 
-    pub(super) fn probed(&mut self) {
-        self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
+    pub(super) fn pass_probe(&mut self) {
+        self.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Probed(Ok(()))));
     }
 
-    pub(super) fn probe_failed(&mut self) {
+    pub(super) fn fail_probe(&mut self) {
         let failure = ServiceEvent::Probed(Err("no answer in 2s".to_owned().into()));
-        self.take(Input::Service(Slot::First.of(&web()), failure));
+        self.handle(Input::Service(Slot::First.with_name(&web()), failure));
     }
 
     /// Reports open connections. The newest one may have come this many seconds ago, during the drain.
-    pub(super) fn counts(&mut self, open: u32, newest: Option<u64>) {
+    pub(super) fn report_connections(&mut self, open: u32, newest: Option<u64>) {
         let count =
             Connections { open, newest: newest.map(Duration::from_secs), last_request: None };
-        self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Connections(count)));
+        self.handle(Input::Service(
+            Slot::First.with_name(&web()),
+            ServiceEvent::Connections(count),
+        ));
     }
 
-    pub(super) fn condition(&self) -> Option<Condition> {
+    pub(super) fn condition(&self) -> Option<ServiceCondition> {
         let services = self.agent.report(self.now).services;
         services.get(&web()).map(|service| service.condition.clone())
     }
 
-    pub(super) fn asked(&self) -> Option<Nonce> {
+    pub(super) fn begin_nonce(&self) -> Option<Nonce> {
         self.proposals.iter().rev().find_map(|command| match command {
-            Command::Begin { nonce, .. } => Some(*nonce),
+            ClusterCommand::Begin { nonce, .. } => Some(*nonce),
             _ => None,
         })
     }
 
-    pub(super) fn echoed(&mut self) {
-        let nonce = self.asked().unwrap();
+    pub(super) fn echo_begin(&mut self) {
+        let nonce = self.begin_nonce().unwrap();
         if let Some(held) = &mut self.assignment.held {
             held.phase = PermitPhase::Begun { incarnation: self.incarnation, nonce };
         }
-        self.told();
+        self.sync_log();
     }
 
-    pub(super) fn confirmed(&mut self, at: usize) {
-        let token = self.journals[at].0;
-        self.take(Input::Persisted(token));
+    pub(super) fn persist_journal(&mut self, index: usize) {
+        let token = self.journals[index].0;
+        self.handle(Input::Persisted(token));
     }
 
-    pub(super) fn drains(&self) -> bool {
-        self.actions.contains(&ServiceAction::Balance(Balance::Drain))
+    pub(super) fn has_drained(&self) -> bool {
+        self.actions.contains(&ServiceAction::Balance(BalancerInstruction::Drain))
     }
 
     /// Proceeds until the new process runs but is not ready.
-    pub(super) fn starts(&mut self) {
-        self.told();
-        self.runs(Some(Self::old()));
-        self.granted();
-        self.echoed();
-        self.confirmed(0);
-        self.take(Input::Service(
-            Slot::First.of(&web()),
+    pub(super) fn start_new_release(&mut self) {
+        self.sync_log();
+        self.find_running(Some(Self::old_release()));
+        self.grant();
+        self.echo_begin();
+        self.persist_journal(0);
+        self.handle(Input::Service(
+            Slot::First.with_name(&web()),
             ServiceEvent::Exited { reason: "stopped".into() },
         ));
-        self.confirmed(1);
+        self.persist_journal(1);
         let release = Self::new_release();
-        self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
+        self.handle(Input::Service(
+            Slot::First.with_name(&web()),
+            ServiceEvent::Started { release },
+        ));
         let refused =
             Err(crate::agent::service::ProbeFailure::Closed("connection refused".to_owned()));
-        self.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(refused)));
+        self.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Probed(refused)));
     }
 
-    pub(super) fn failed(&self) -> bool {
-        self.proposals.iter().any(|command| matches!(command, Command::Fail { .. }))
+    pub(super) fn has_failed(&self) -> bool {
+        self.proposals.iter().any(|command| matches!(command, ClusterCommand::Fail { .. }))
     }
 
-    pub(super) fn proved(&self) -> bool {
-        let ready = |command: &Command| {
-            matches!(command, Command::Close { proof: CloseProof::Ready { .. }, .. })
+    pub(super) fn has_proved(&self) -> bool {
+        let ready = |command: &ClusterCommand| {
+            matches!(command, ClusterCommand::Close { proof: CloseProof::Ready { .. }, .. })
         };
         self.proposals.iter().any(ready)
     }
 
     /// Returns the release and the `Begin` named when the permit was given back.
-    pub(super) fn given_back(&self) -> Option<(ReleaseId, Nonce)> {
+    pub(super) fn closed_as_serving(&self) -> Option<(ReleaseId, Nonce)> {
         self.proposals.iter().find_map(|command| match command {
-            Command::Close { proof: CloseProof::Serves { release, begun }, .. } => {
+            ClusterCommand::Close { proof: CloseProof::Serves { release, begun }, .. } => {
                 Some((*release, *begun))
             }
             _ => None,
@@ -361,8 +373,8 @@ impl Holder {
     }
 
     pub(super) fn handed_back(&self) -> bool {
-        let never = |command: &Command| {
-            matches!(command, Command::Close { proof: CloseProof::NeverBegan, .. })
+        let never = |command: &ClusterCommand| {
+            matches!(command, ClusterCommand::Close { proof: CloseProof::NeverBegan, .. })
         };
         self.proposals.iter().any(never)
     }

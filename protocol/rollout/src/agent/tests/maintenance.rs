@@ -3,34 +3,37 @@
 use super::holder::{EARLIER, Holder, INCARNATION, PERMIT};
 use super::web;
 use crate::agent::Input;
-use crate::agent::controller::{Balance, ServiceAction};
+use crate::agent::controller::{BalancerInstruction, ServiceAction};
 use crate::agent::maintenance::HeldMaintenance;
-use crate::agent::report::Condition;
+use crate::agent::report::ServiceCondition;
 use crate::agent::service::ServiceEvent;
-use crate::fleet::command::{CloseProof, Command};
-use crate::fleet::group::Standing;
-use crate::fleet::maintenance::WorkState;
-use crate::fleet::permit::PermitPhase;
+use crate::cluster::command::{CloseProof, ClusterCommand};
+use crate::cluster::group::MemberState;
+use crate::cluster::maintenance::WorkState;
+use crate::cluster::permit::PermitPhase;
 use crate::slot::Slot;
 use baton_spec::service::parse;
 
 impl Holder {
-    fn permitted(&mut self, phase: PermitPhase, state: WorkState) {
-        let (permit, ill_in) = (PERMIT, self.ill_in.clone());
+    fn set_maintenance(&mut self, phase: PermitPhase, state: WorkState) {
+        let (permit, ill_in) = (PERMIT, self.unhealthy_in.clone());
         self.maintenance =
-            Some(HeldMaintenance { permit, phase, state, ill_in, is_upgrade: false });
-        self.told();
+            Some(HeldMaintenance { permit, phase, state, unhealthy_in: ill_in, is_upgrade: false });
+        self.sync_log();
     }
 
     /// Lets the log answer the last request to begin.
-    fn may_begin(&mut self) {
-        let nonce = self.asked().unwrap();
-        self.permitted(PermitPhase::Begun { incarnation: INCARNATION, nonce }, WorkState::Open);
+    fn echo_maintenance_begin(&mut self) {
+        let nonce = self.begin_nonce().unwrap();
+        self.set_maintenance(
+            PermitPhase::Begun { incarnation: INCARNATION, nonce },
+            WorkState::Open,
+        );
     }
 
-    fn is_synced(&mut self) {
+    fn persist_maintenance(&mut self) {
         for token in core::mem::take(&mut self.maintenance_writes) {
-            self.take(Input::Persisted(token));
+            self.handle(Input::Persisted(token));
         }
     }
 
@@ -38,15 +41,15 @@ impl Holder {
         self.agent.report(self.now).out_under == Some(PERMIT)
     }
 
-    fn last_balance(&self) -> Option<&Balance> {
+    fn last_balance(&self) -> Option<&BalancerInstruction> {
         self.actions.iter().rev().find_map(|action| match action {
             ServiceAction::Balance(balance) => Some(balance),
             _ => None,
         })
     }
 
-    fn closes_by(&self, wanted: &CloseProof) -> bool {
-        let closes = |it: &Command| matches!(it, Command::Close { proof, .. } if proof == wanted);
+    fn has_closed_with(&self, expected: &CloseProof) -> bool {
+        let closes = |command: &ClusterCommand| matches!(command, ClusterCommand::Close { proof, .. } if proof == expected);
         self.proposals.iter().any(closes)
     }
 }
@@ -54,17 +57,17 @@ impl Holder {
 /// Creates a server whose service runs, and that may begin its maintenance.
 fn permitted() -> Holder {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.permitted(PermitPhase::Granted, WorkState::Open);
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.set_maintenance(PermitPhase::Granted, WorkState::Open);
     holder
 }
 
-fn out() -> Holder {
+fn withdrawn() -> Holder {
     let mut holder = permitted();
-    holder.may_begin();
-    holder.is_synced();
-    holder.passes(1);
+    holder.echo_maintenance_begin();
+    holder.persist_maintenance();
+    holder.run_seconds(1);
     assert!(holder.is_out());
     holder
 }
@@ -72,13 +75,13 @@ fn out() -> Holder {
 #[test]
 fn nothing_leaves_its_balancer_before_the_permit_has_begun_and_is_on_disk() {
     let mut holder = permitted();
-    holder.passes(1);
-    assert!(!holder.drains() && !holder.is_out(), "the permit has not begun");
-    holder.may_begin();
-    assert!(!holder.drains() && !holder.is_out(), "the disk does not know it");
-    holder.is_synced();
-    assert!(holder.drains());
-    holder.passes(1);
+    holder.run_seconds(1);
+    assert!(!holder.has_drained() && !holder.is_out(), "the permit has not begun");
+    holder.echo_maintenance_begin();
+    assert!(!holder.has_drained() && !holder.is_out(), "the disk does not know it");
+    holder.persist_maintenance();
+    assert!(holder.has_drained());
+    holder.run_seconds(1);
     assert!(holder.is_out());
     assert!(!holder.actions.contains(&ServiceAction::Stop), "only the work may stop the service");
 }
@@ -86,47 +89,47 @@ fn nothing_leaves_its_balancer_before_the_permit_has_begun_and_is_on_disk() {
 #[test]
 fn a_late_echo_begins_nothing() {
     let mut holder = permitted();
-    let nonce = holder.asked().unwrap();
+    let nonce = holder.begin_nonce().unwrap();
     holder.now = holder.now.after(core::time::Duration::from_secs(6));
     let late = PermitPhase::Begun { incarnation: INCARNATION, nonce };
-    holder.permitted(late, WorkState::Open);
-    holder.is_synced();
-    assert!(!holder.drains());
-    assert!(holder.asked().unwrap() > nonce, "the holder asks again");
+    holder.set_maintenance(late, WorkState::Open);
+    holder.persist_maintenance();
+    assert!(!holder.has_drained());
+    assert!(holder.begin_nonce().unwrap() > nonce, "the holder asks again");
 }
 
 #[test]
 fn a_permit_that_may_not_begin_is_handed_back() {
     let mut holder = permitted();
-    holder.passes(9);
-    assert!(!holder.closes_by(&CloseProof::NeverBegan));
-    holder.passes(3);
-    assert!(holder.closes_by(&CloseProof::NeverBegan));
-    holder.may_begin();
-    holder.is_synced();
-    assert!(!holder.drains(), "the promise stays true");
+    holder.run_seconds(9);
+    assert!(!holder.has_closed_with(&CloseProof::NeverBegan));
+    holder.run_seconds(3);
+    assert!(holder.has_closed_with(&CloseProof::NeverBegan));
+    holder.echo_maintenance_begin();
+    holder.persist_maintenance();
+    assert!(!holder.has_drained(), "the promise stays true");
 }
 
 /// Creates a server whose drain for maintenance has begun, with a timeout of 5 s.
 fn draining() -> Holder {
     let text = "[run]\ncommand = ['./web']\n[ready]\ntcp = '127.0.0.1:80'\n\
                 [drain]\nlisten = '127.0.0.1:80'\ntimeout = '5s'";
-    let mut holder = Holder::of(None, parse(text).unwrap().spec.as_ref());
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.permitted(PermitPhase::Granted, WorkState::Open);
-    holder.may_begin();
-    holder.is_synced();
+    let mut holder = Holder::with_spec(None, parse(text).unwrap().spec.as_ref());
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.set_maintenance(PermitPhase::Granted, WorkState::Open);
+    holder.echo_maintenance_begin();
+    holder.persist_maintenance();
     holder
 }
 
 #[test]
 fn maintenance_begins_after_the_timeout_and_counts_the_open_connections() {
     let mut holder = draining();
-    holder.counts(2, None);
-    holder.passes(4);
+    holder.report_connections(2, None);
+    holder.run_seconds(4);
     assert!(!holder.is_out());
-    holder.passes(2);
+    holder.run_seconds(2);
     assert!(holder.is_out());
     assert_eq!(holder.condition().unwrap().left_open(), Some(2));
 }
@@ -134,136 +137,143 @@ fn maintenance_begins_after_the_timeout_and_counts_the_open_connections() {
 #[test]
 fn maintenance_does_not_begin_while_connections_keep_arriving() {
     let mut holder = draining();
-    holder.counts(1, Some(0));
-    holder.passes(6);
-    assert!(matches!(holder.condition(), Some(Condition::Moving { .. })));
-    holder.passes(10);
-    assert!(matches!(holder.condition(), Some(Condition::Undrained { .. })) && !holder.is_out());
+    holder.report_connections(1, Some(0));
+    holder.run_seconds(6);
+    assert!(matches!(holder.condition(), Some(ServiceCondition::Moving { .. })));
+    holder.run_seconds(10);
+    assert!(
+        matches!(holder.condition(), Some(ServiceCondition::Undrained { .. })) && !holder.is_out()
+    );
 }
 
 #[test]
 fn a_service_that_restarts_during_the_work_gets_no_requests() {
-    let mut holder = out();
-    let release = Holder::old();
-    holder.take(Input::Service(
-        Slot::First.of(&web()),
+    let mut holder = withdrawn();
+    let release = Holder::old_release();
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
         ServiceEvent::Exited { reason: "updated".into() },
     ));
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
-    holder.probed();
-    holder.passes(3);
-    assert_eq!(holder.last_balance(), Some(&Balance::Out), "sticky sessions must not go on either");
+    holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Started { release }));
+    holder.pass_probe();
+    holder.run_seconds(3);
+    assert_eq!(
+        holder.last_balance(),
+        Some(&BalancerInstruction::Out),
+        "sticky sessions must not go on either"
+    );
 }
 
 #[test]
 fn the_permit_closes_once_the_services_are_proven_ready() {
-    let mut holder = out();
+    let mut holder = withdrawn();
     let refused = Err(crate::agent::service::ProbeFailure::Closed("connection refused".to_owned()));
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(refused)));
+    holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Probed(refused)));
     let phase = holder.maintenance.clone().unwrap().phase;
-    holder.permitted(phase, WorkState::Succeeded);
-    holder.passes(70);
-    assert!(!holder.closes_by(&CloseProof::Restored), "the service is not ready");
-    assert!(!holder.closes_by(&CloseProof::LeftUnready), "nobody has accepted that");
-    holder.probed();
-    assert_eq!(holder.last_balance(), Some(&Balance::Up));
-    holder.passes(3);
-    assert!(holder.closes_by(&CloseProof::Restored));
+    holder.set_maintenance(phase, WorkState::Succeeded);
+    holder.run_seconds(70);
+    assert!(!holder.has_closed_with(&CloseProof::Restored), "the service is not ready");
+    assert!(!holder.has_closed_with(&CloseProof::LeftUnready), "nobody has accepted that");
+    holder.pass_probe();
+    assert_eq!(holder.last_balance(), Some(&BalancerInstruction::Up));
+    holder.run_seconds(3);
+    assert!(holder.has_closed_with(&CloseProof::Restored));
 }
 
 #[test]
 fn a_service_that_ran_during_the_work_must_stay_ready_after_it() {
-    let mut holder = out();
+    let mut holder = withdrawn();
     holder.assignment.min_healthy = core::time::Duration::from_secs(20);
-    holder.passes(30);
+    holder.run_seconds(30);
     let phase = holder.maintenance.clone().unwrap().phase;
-    holder.permitted(phase, WorkState::Succeeded);
-    holder.passes(19);
-    assert!(!holder.closes_by(&CloseProof::Restored), "the command may have been `reboot`");
-    holder.passes(3);
-    assert!(holder.closes_by(&CloseProof::Restored));
+    holder.set_maintenance(phase, WorkState::Succeeded);
+    holder.run_seconds(19);
+    assert!(!holder.has_closed_with(&CloseProof::Restored), "the command may have been `reboot`");
+    holder.run_seconds(3);
+    assert!(holder.has_closed_with(&CloseProof::Restored));
 }
 
 #[test]
-fn a_server_without_services_keeps_its_permit_until_a_reboot_would_have_begun() {
+fn server_without_services_waits_for_a_possible_reboot() {
     let mut holder = Holder::new(None);
-    holder.assignment.standing = Standing::Quarantined;
-    holder.permitted(PermitPhase::Granted, WorkState::Open);
-    holder.may_begin();
-    holder.is_synced();
+    holder.assignment.member_state = MemberState::Quarantined;
+    holder.set_maintenance(PermitPhase::Granted, WorkState::Open);
+    holder.echo_maintenance_begin();
+    holder.persist_maintenance();
     let phase = holder.maintenance.clone().unwrap().phase;
-    holder.permitted(phase, WorkState::Succeeded);
-    holder.passes(9);
-    assert!(!holder.closes_by(&CloseProof::Restored));
-    holder.passes(3);
-    assert!(holder.closes_by(&CloseProof::Restored));
+    holder.set_maintenance(phase, WorkState::Succeeded);
+    holder.run_seconds(9);
+    assert!(!holder.has_closed_with(&CloseProof::Restored));
+    holder.run_seconds(3);
+    assert!(holder.has_closed_with(&CloseProof::Restored));
 }
 
 #[test]
-fn a_service_that_was_dead_before_the_work_is_left_so_after_a_minute() {
+fn permit_closes_after_a_minute_if_the_service_was_already_dead() {
     let mut holder = Holder::new(None);
-    holder.ill_in.insert(web());
-    holder.told();
-    holder.runs(None);
-    holder.permitted(PermitPhase::Granted, WorkState::Open);
-    holder.may_begin();
-    holder.is_synced();
+    holder.unhealthy_in.insert(web());
+    holder.sync_log();
+    holder.find_running(None);
+    holder.set_maintenance(PermitPhase::Granted, WorkState::Open);
+    holder.echo_maintenance_begin();
+    holder.persist_maintenance();
     let phase = holder.maintenance.clone().unwrap().phase;
-    holder.permitted(phase, WorkState::Succeeded);
-    holder.passes(58);
-    assert!(!holder.closes_by(&CloseProof::LeftUnready));
-    holder.passes(4);
-    assert!(holder.closes_by(&CloseProof::LeftUnready));
+    holder.set_maintenance(phase, WorkState::Succeeded);
+    holder.run_seconds(58);
+    assert!(!holder.has_closed_with(&CloseProof::LeftUnready));
+    holder.run_seconds(4);
+    assert!(holder.has_closed_with(&CloseProof::LeftUnready));
 }
 
 #[test]
 fn a_returned_server_is_left_unready_after_a_minute() {
-    let mut holder = out();
+    let mut holder = withdrawn();
     let refused = Err(crate::agent::service::ProbeFailure::Closed("connection refused".to_owned()));
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(refused)));
+    holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Probed(refused)));
     let phase = holder.maintenance.clone().unwrap().phase;
-    holder.permitted(phase, WorkState::Returned);
-    holder.passes(58);
-    assert!(!holder.closes_by(&CloseProof::LeftUnready));
-    holder.passes(4);
-    assert!(holder.closes_by(&CloseProof::LeftUnready));
+    holder.set_maintenance(phase, WorkState::Returned);
+    holder.run_seconds(58);
+    assert!(!holder.has_closed_with(&CloseProof::LeftUnready));
+    holder.run_seconds(4);
+    assert!(holder.has_closed_with(&CloseProof::LeftUnready));
 }
 
 #[test]
 fn a_restarted_daemon_keeps_the_services_out_and_begins_again() {
     let mut holder = Holder::in_maintenance(PERMIT);
-    holder.permitted(EARLIER, WorkState::Open);
-    holder.runs(Some(Holder::old()));
-    holder.passes(12);
+    holder.set_maintenance(EARLIER, WorkState::Open);
+    holder.find_running(Some(Holder::old_release()));
+    holder.run_seconds(12);
     assert_eq!(holder.last_balance(), None, "the balancers keep what they were told");
-    assert!(!holder.closes_by(&CloseProof::NeverBegan), "an earlier incarnation has begun");
+    assert!(!holder.has_closed_with(&CloseProof::NeverBegan), "an earlier incarnation has begun");
     assert!(!holder.is_out());
-    holder.may_begin();
-    holder.is_synced();
-    holder.passes(1);
+    holder.echo_maintenance_begin();
+    holder.persist_maintenance();
+    holder.run_seconds(1);
     assert!(holder.is_out());
 }
 
 #[test]
 fn a_disk_restored_during_the_work_does_not_put_the_services_into_use() {
     let mut holder = Holder::new(None);
-    holder.permitted(EARLIER, WorkState::Open);
-    holder.runs(Some(Holder::old()));
-    holder.passes(3);
+    holder.set_maintenance(EARLIER, WorkState::Open);
+    holder.find_running(Some(Holder::old_release()));
+    holder.run_seconds(3);
     assert_eq!(holder.last_balance(), None);
-    let late = PermitPhase::Begun { incarnation: INCARNATION, nonce: holder.asked().unwrap() };
+    let late =
+        PermitPhase::Begun { incarnation: INCARNATION, nonce: holder.begin_nonce().unwrap() };
     holder.now = holder.now.after(core::time::Duration::from_secs(6));
-    holder.permitted(late, WorkState::Open);
-    holder.passes(12);
+    holder.set_maintenance(late, WorkState::Open);
+    holder.run_seconds(12);
     assert_eq!(holder.last_balance(), None, "the log no longer shows the earlier incarnation");
-    assert!(!holder.closes_by(&CloseProof::NeverBegan));
+    assert!(!holder.has_closed_with(&CloseProof::NeverBegan));
 }
 
 #[test]
 fn services_return_when_an_operator_closes_the_permit() {
-    let mut holder = out();
+    let mut holder = withdrawn();
     holder.maintenance = None;
-    holder.told();
-    holder.is_synced();
-    assert_eq!(holder.last_balance(), Some(&Balance::Up));
+    holder.sync_log();
+    holder.persist_maintenance();
+    assert_eq!(holder.last_balance(), Some(&BalancerInstruction::Up));
 }

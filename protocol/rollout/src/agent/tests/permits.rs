@@ -2,51 +2,51 @@
 
 use core::time::Duration;
 
-use super::holder::{EARLIER, EARLIER_NONCE, Holder, INCARNATION, PERMIT, leased, signed};
+use super::holder::{EARLIER, EARLIER_NONCE, Holder, INCARNATION, PERMIT, held_permit, signed};
 use super::web;
 use crate::agent::Input;
 use crate::agent::controller::{HeldPermit, ServiceAction};
 use crate::agent::journal::JournalStep;
-use crate::agent::report::Condition;
+use crate::agent::report::ServiceCondition;
 use crate::agent::service::ServiceEvent;
-use crate::fleet::command::Command;
-use crate::fleet::group::Standing;
-use crate::fleet::permit::PermitPhase;
+use crate::cluster::command::ClusterCommand;
+use crate::cluster::group::MemberState;
+use crate::cluster::permit::PermitPhase;
 use crate::slot::Slot;
 use baton_base::id::{Incarnation, LogIndex, PermitId, ReleaseId, Round, Term};
 use baton_spec::service::parse;
 
 #[test]
-fn a_holder_moves_once_the_echo_is_there_and_its_journal_on_disk() {
+fn holder_drains_only_after_the_echo_and_the_journal_write() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted_at(PermitPhase::Granted);
-    assert!(holder.asked().is_none(), "the question is not on disk yet");
-    holder.noted();
-    assert!(!holder.drains());
-    holder.echoed();
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant_in_phase(PermitPhase::Granted);
+    assert!(holder.begin_nonce().is_none(), "the question is not on disk yet");
+    holder.persist_request();
+    assert!(!holder.has_drained());
+    holder.echo_begin();
     assert_eq!(holder.journals.len(), 1);
-    assert!(!holder.drains(), "the journal is not on disk yet");
-    holder.confirmed(0);
-    assert!(holder.drains());
+    assert!(!holder.has_drained(), "the journal is not on disk yet");
+    holder.persist_journal(0);
+    assert!(holder.has_drained());
 }
 
 /// The leader may be the last to apply a permit that it has granted.
 #[test]
-fn a_holder_that_the_leader_does_not_hear_yet_asks_again_at_once_and_then_less_often() {
+fn rejected_begin_is_retried_with_backoff() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted();
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant();
     let mut pauses = Vec::new();
     for _ in 0..7 {
         let asked_at = holder.now;
         holder.proposals.clear();
-        holder.take(Input::NotTaken);
-        while holder.asked().is_none() {
+        holder.handle(Input::ProposalRejected);
+        while holder.begin_nonce().is_none() {
             holder.now = holder.now.after(Duration::from_millis(10));
-            holder.take(Input::Timeout);
+            holder.handle(Input::Timeout);
         }
         pauses.push(holder.now.since(asked_at).as_millis());
     }
@@ -55,499 +55,514 @@ fn a_holder_that_the_leader_does_not_hear_yet_asks_again_at_once_and_then_less_o
 
 /// An operator may override the first permit before it has begun.
 #[test]
-fn a_permit_that_takes_the_place_of_another_is_asked_for_by_itself() {
+fn replacement_permit_needs_its_own_request() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted();
-    assert!(holder.asked().is_some());
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant();
+    assert!(holder.begin_nonce().is_some());
     holder.proposals.clear();
     let other = PermitId { granted_at: LogIndex(12), ordinal: 0 };
-    holder.assignment.held = Some(HeldPermit { id: other, ..leased(PermitPhase::Granted) });
-    holder.told();
-    holder.passes(3);
-    assert!(holder.asked().is_none(), "this question is not on disk");
-    holder.noted();
-    assert!(holder.asked().is_some());
+    holder.assignment.held = Some(HeldPermit { id: other, ..held_permit(PermitPhase::Granted) });
+    holder.sync_log();
+    holder.run_seconds(3);
+    assert!(holder.begin_nonce().is_none(), "this question is not on disk");
+    holder.persist_request();
+    assert!(holder.begin_nonce().is_some());
 }
 
 /// The disk was copied before the permit began, and restored afterwards. The next incarnation has the same number as
 /// after a crash before that step.
 #[test]
-fn a_disk_that_does_not_tell_of_a_question_denies_no_move() {
+fn journal_without_a_request_never_hands_back_a_begun_permit() {
     let mut holder = Holder::new(None);
-    holder.granted_at(EARLIER);
-    holder.runs(Some(Holder::new_release()));
-    holder.passes(20);
+    holder.grant_in_phase(EARLIER);
+    holder.find_running(Some(Holder::new_release()));
+    holder.run_seconds(20);
     assert!(!holder.handed_back());
-    holder.echoed();
-    holder.confirmed(0);
-    holder.passes(2);
-    assert!(holder.proved());
+    holder.echo_begin();
+    holder.persist_journal(0);
+    holder.run_seconds(2);
+    assert!(holder.has_proved());
 }
 
 /// The permit is closed, and the service kept running while an older disk was restored.
 #[test]
-fn a_disk_put_back_that_tells_of_an_older_release_is_brought_up_to_what_runs() {
+fn restored_journal_adopts_the_running_release() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::new_release()));
+    holder.sync_log();
+    holder.find_running(Some(Holder::new_release()));
     assert_eq!(holder.journals.last().unwrap().1.installed, Some(Holder::new_release()));
-    holder
-        .take(Input::Service(Slot::First.of(&web()), ServiceEvent::Exited { reason: "x".into() }));
-    holder.passes(5);
-    assert!(holder.actions.iter().all(|it| !matches!(it, ServiceAction::Start { .. })), "on disk?");
-    holder.confirmed(0);
-    holder.passes(5);
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
+        ServiceEvent::Exited { reason: "x".into() },
+    ));
+    holder.run_seconds(5);
+    assert!(
+        holder.actions.iter().all(|action| !matches!(action, ServiceAction::Start { .. })),
+        "on disk?"
+    );
+    holder.persist_journal(0);
+    holder.run_seconds(5);
     let release = Holder::new_release();
     assert!(holder.actions.contains(&ServiceAction::Start { release }));
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
-    holder.probed();
-    holder.passes(2);
-    assert_eq!(holder.condition(), Some(Condition::Available));
+    holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Started { release }));
+    holder.pass_probe();
+    holder.run_seconds(2);
+    assert_eq!(holder.condition(), Some(ServiceCondition::Available));
 }
 
 /// An older disk was restored under a running service, and the node has joined anew meanwhile.
 #[test]
-fn a_new_member_stops_what_it_is_not_to_run_whatever_its_disk_says() {
+fn new_member_stops_a_wrong_release_regardless_of_its_journal() {
     let mut holder = Holder::new(None);
-    holder.assignment.standing = Standing::New;
-    holder.told();
-    holder.runs(Some(Holder::new_release()));
+    holder.assignment.member_state = MemberState::New;
+    holder.sync_log();
+    holder.find_running(Some(Holder::new_release()));
     assert!(holder.actions.contains(&ServiceAction::Stop));
-    holder.take(Input::Service(
-        Slot::First.of(&web()),
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
         ServiceEvent::Exited { reason: "stopped".into() },
     ));
-    holder.confirmed(0);
-    let release = Holder::old();
+    holder.persist_journal(0);
+    let release = Holder::old_release();
     assert!(holder.actions.contains(&ServiceAction::Start { release }));
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
-    holder.probed();
-    holder.passes(2);
-    let enrolls =
-        |it: &Command| matches!(it, Command::Enroll { release: it, .. } if *it == release);
+    holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Started { release }));
+    holder.pass_probe();
+    holder.run_seconds(2);
+    let enrolls = |command: &ClusterCommand| matches!(command, ClusterCommand::Enroll { release: enrolled, .. } if *enrolled == release);
     assert!(holder.proposals.iter().any(enrolls));
 }
 
 /// Whether a holder with this journal hands its permit back.
-fn handed_back_by_a_disk_that_has(step: JournalStep, running: ReleaseId) -> bool {
-    let mut holder = Holder::run_by(step, None);
-    holder.assignment.held = Some(HeldPermit { may_start: false, ..leased(EARLIER) });
-    holder.told();
-    holder.runs(Some(running));
-    holder.passes(20);
+fn hands_back_with_journal(step: JournalStep, running: ReleaseId) -> bool {
+    let mut holder = Holder::with_journal_step(step, None);
+    holder.assignment.held = Some(HeldPermit { may_start: false, ..held_permit(EARLIER) });
+    holder.sync_log();
+    holder.find_running(Some(running));
+    holder.run_seconds(20);
     holder.handed_back()
 }
 
 #[test]
-fn a_disk_that_tells_of_the_last_question_and_of_no_move_hands_the_permit_back() {
+fn journal_with_the_last_request_and_no_move_hands_the_permit_back() {
     let asked = |number| JournalStep::Asked(PERMIT, Incarnation(number));
-    assert!(handed_back_by_a_disk_that_has(asked(1), Holder::old()));
+    assert!(hands_back_with_journal(asked(1), Holder::old_release()));
     assert!(
-        !handed_back_by_a_disk_that_has(asked(0), Holder::old()),
+        !hands_back_with_journal(asked(0), Holder::old_release()),
         "another incarnation has begun since"
     );
-    assert!(!handed_back_by_a_disk_that_has(asked(1), Holder::new_release()), "it was moved");
+    assert!(!hands_back_with_journal(asked(1), Holder::new_release()), "it was moved");
     let other = PermitId { granted_at: LogIndex(3), ordinal: 0 };
-    assert!(!handed_back_by_a_disk_that_has(
+    assert!(!hands_back_with_journal(
         JournalStep::Asked(other, Incarnation(1)),
-        Holder::old()
+        Holder::old_release()
     ));
 }
 
 /// The message may be delayed, and would then be false.
 #[test]
-fn who_has_said_that_it_never_began_does_not_begin_when_its_service_dies() {
+fn handed_back_permit_is_not_begun_when_the_service_dies() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted();
-    let first = holder.asked().unwrap();
-    holder.passes(6);
-    holder.granted_at(PermitPhase::Begun { incarnation: INCARNATION, nonce: first }); // too late
-    holder.passes(6);
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant();
+    let first = holder.begin_nonce().unwrap();
+    holder.run_seconds(6);
+    holder.grant_in_phase(PermitPhase::Begun { incarnation: INCARNATION, nonce: first }); // too late
+    holder.run_seconds(6);
     assert!(holder.handed_back());
     holder.proposals.clear();
-    holder
-        .take(Input::Service(Slot::First.of(&web()), ServiceEvent::Exited { reason: "x".into() }));
-    holder.passes(12);
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
+        ServiceEvent::Exited { reason: "x".into() },
+    ));
+    holder.run_seconds(12);
     assert!(holder.handed_back());
-    assert!(holder.asked().is_none());
+    assert!(holder.begin_nonce().is_none());
 }
 
 #[test]
-fn a_service_that_dies_before_the_question_is_on_disk_is_started_again() {
+fn service_that_dies_before_the_request_is_on_disk_restarts() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted_at(PermitPhase::Granted);
-    holder
-        .take(Input::Service(Slot::First.of(&web()), ServiceEvent::Exited { reason: "x".into() }));
-    holder.passes(2);
-    assert!(holder.actions.contains(&ServiceAction::Start { release: Holder::old() }));
-    assert!(holder.asked().is_none());
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant_in_phase(PermitPhase::Granted);
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
+        ServiceEvent::Exited { reason: "x".into() },
+    ));
+    holder.run_seconds(2);
+    assert!(holder.actions.contains(&ServiceAction::Start { release: Holder::old_release() }));
+    assert!(holder.begin_nonce().is_none());
 }
 
 #[test]
-fn an_older_journal_that_reaches_the_disk_lets_nothing_be_asked() {
+fn write_of_an_older_journal_does_not_trigger_the_request() {
     let mut holder = Holder::new(Some(PermitId { granted_at: LogIndex(3), ordinal: 0 }));
-    holder.told();
-    holder.runs(Some(Holder::old()));
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
     assert_eq!(holder.journals.len(), 1, "an override is taken note of");
-    holder.granted_at(PermitPhase::Granted);
-    holder.confirmed(0);
-    assert!(holder.asked().is_none());
-    holder.noted();
-    assert!(holder.asked().is_some());
+    holder.grant_in_phase(PermitPhase::Granted);
+    holder.persist_journal(0);
+    assert!(holder.begin_nonce().is_none());
+    holder.persist_request();
+    assert!(holder.begin_nonce().is_some());
 }
 
 #[test]
-fn a_disk_that_takes_longer_than_an_echo_may_makes_the_holder_ask_again() {
+fn slow_journal_write_repeats_the_request_to_begin() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted();
-    let first = holder.asked();
-    holder.echoed();
-    holder.passes(6);
-    holder.confirmed(0);
-    assert!(!holder.drains(), "on evidence that is old by now");
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant();
+    let first = holder.begin_nonce();
+    holder.echo_begin();
+    holder.run_seconds(6);
+    holder.persist_journal(0);
+    assert!(!holder.has_drained(), "on evidence that is old by now");
     let condition = holder.condition();
-    assert!(!matches!(condition, Some(Condition::Moving { .. })), "{condition:?}");
-    holder.noted();
-    assert!(holder.asked() > first, "the log takes no lower number");
-    holder.echoed();
-    holder.confirmed(1);
-    assert!(holder.drains());
+    assert!(!matches!(condition, Some(ServiceCondition::Moving { .. })), "{condition:?}");
+    holder.persist_request();
+    assert!(holder.begin_nonce() > first, "the log takes no lower number");
+    holder.echo_begin();
+    holder.persist_journal(1);
+    assert!(holder.has_drained());
 }
 
 /// The replicated state on a daemon's disk may be seconds older than its last permit.
 #[test]
-fn nothing_is_forgotten_on_the_word_of_a_log_that_does_not_know_this_incarnation() {
+fn stale_log_does_not_clear_the_journal() {
     let mut holder = Holder::new(Some(PERMIT));
     holder.incarnation = Incarnation(1);
-    holder.told();
-    holder.runs(Some(Holder::new_release()));
+    holder.sync_log();
+    holder.find_running(Some(Holder::new_release()));
     assert!(holder.journals.is_empty(), "that a permit has begun is forgotten");
     holder.incarnation = INCARNATION;
-    holder.granted();
-    holder.passes(2);
+    holder.grant();
+    holder.run_seconds(2);
     assert!(!holder.handed_back(), "it did begin");
 }
 
 #[test]
-fn nothing_is_installed_on_the_word_of_a_log_that_does_not_know_this_incarnation() {
+fn stale_log_installs_nothing() {
     let mut holder = Holder::new(None);
-    holder.assignment.standing = Standing::New;
+    holder.assignment.member_state = MemberState::New;
     holder.assignment.installable = Some(Holder::new_release());
     holder.incarnation = Incarnation(1);
-    holder.told();
-    holder.runs(Some(Holder::old()));
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
     assert!(!holder.actions.contains(&ServiceAction::Stop), "it may count by now");
     holder.incarnation = INCARNATION;
-    holder.told();
+    holder.sync_log();
     assert!(holder.actions.contains(&ServiceAction::Stop));
 }
 
 #[test]
-fn a_service_that_crashes_while_its_node_asks_is_started_again() {
+fn service_that_crashes_during_the_handshake_restarts() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted();
-    holder
-        .take(Input::Service(Slot::First.of(&web()), ServiceEvent::Exited { reason: "x".into() }));
-    holder.passes(2);
-    assert!(holder.actions.contains(&ServiceAction::Start { release: Holder::old() }));
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant();
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
+        ServiceEvent::Exited { reason: "x".into() },
+    ));
+    holder.run_seconds(2);
+    assert!(holder.actions.contains(&ServiceAction::Start { release: Holder::old_release() }));
 }
 
 /// The leader lets a holder continue if its service is out of action, whatever else is down. A service that the daemon
 /// has just found serves, although it is not proven ready. So does one whose earlier incarnation only wrote down that
 /// it begins.
 #[test]
-fn a_holder_says_that_it_goes_on_only_where_its_service_is_out_of_action() {
-    let old = Some(Holder::old());
+fn holder_reports_resuming_only_if_its_service_is_down() {
+    let old = Some(Holder::old_release());
     let of_journal = [(Some(PERMIT), None, true), (Some(PERMIT), old, false), (None, old, false)];
     for (begun, runs, goes_on) in of_journal {
         let mut holder = Holder::new(begun);
-        holder.granted();
-        holder.runs(runs);
+        holder.grant();
+        holder.find_running(runs);
         let condition = holder.condition().unwrap();
-        assert_eq!(matches!(condition, Condition::Moving { .. }), goes_on, "{condition:?}");
+        assert_eq!(matches!(condition, ServiceCondition::Moving { .. }), goes_on, "{condition:?}");
         assert!(!condition.is_available());
     }
     let mut holder = Holder::new(Some(PERMIT));
-    holder.granted();
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Found { running: old }));
-    assert_eq!(holder.condition(), Some(Condition::Unseen));
-    holder.take(Input::Service(
-        Slot::First.of(&web()),
+    holder.grant();
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
+        ServiceEvent::Found { running: old },
+    ));
+    assert_eq!(holder.condition(), Some(ServiceCondition::Unseen));
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
         ServiceEvent::Probed(Err("status 503".to_owned().into())),
     ));
-    assert!(matches!(holder.condition(), Some(Condition::Moving { .. })));
+    assert!(matches!(holder.condition(), Some(ServiceCondition::Moving { .. })));
 }
 
 /// Another holder may be waiting for this one.
 #[test]
-fn who_serves_whatever_an_earlier_incarnation_began_gives_its_permit_back_once_that_is_proven() {
+fn restarted_holder_returns_its_permit_once_proven_to_serve() {
     let text = "[run]\ncommand = ['x']\nstop_timeout = '15s'\n[ready]\ntcp = '127.0.0.1:80'";
     let service = parse(text).unwrap().spec;
-    let mut holder = Holder::of(Some(PERMIT), service.as_ref());
-    holder.granted_at(EARLIER);
-    holder.runs(Some(Holder::old()));
-    holder.passes(14);
-    assert!(holder.asked().is_some());
-    assert_eq!(holder.given_back(), None, "a stop may be under way");
-    holder.passes(2);
-    assert_eq!(holder.given_back(), Some((Holder::old(), EARLIER_NONCE)));
+    let mut holder = Holder::with_spec(Some(PERMIT), service.as_ref());
+    holder.grant_in_phase(EARLIER);
+    holder.find_running(Some(Holder::old_release()));
+    holder.run_seconds(14);
+    assert!(holder.begin_nonce().is_some());
+    assert_eq!(holder.closed_as_serving(), None, "a stop may be under way");
+    holder.run_seconds(2);
+    assert_eq!(holder.closed_as_serving(), Some((Holder::old_release(), EARLIER_NONCE)));
     holder.proposals.clear();
-    holder
-        .take(Input::Service(Slot::First.of(&web()), ServiceEvent::Exited { reason: "x".into() }));
-    holder.passes(3);
-    assert_eq!(holder.given_back(), None, "it serves no more");
-    assert!(holder.asked().is_some(), "it goes on");
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
+        ServiceEvent::Exited { reason: "x".into() },
+    ));
+    holder.run_seconds(3);
+    assert_eq!(holder.closed_as_serving(), None, "it serves no more");
+    assert!(holder.begin_nonce().is_some(), "it goes on");
 }
 
 /// An operator wrongly states that the node is fenced, and the leader grants a new permit at once.
 #[test]
-fn a_permit_that_takes_the_place_of_one_under_way_begins_like_any_other() {
+fn permit_that_replaces_a_begun_one_needs_its_own_handshake() {
     let text = "[run]\ncommand = ['x']\n[ready]\ntcp = '127.0.0.1:80'\n\
                 [drain]\nbalancer_delay = '3s'";
-    let mut holder = Holder::of(None, parse(text).unwrap().spec.as_ref());
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted();
-    holder.echoed();
-    holder.confirmed(0);
-    assert!(holder.drains());
+    let mut holder = Holder::with_spec(None, parse(text).unwrap().spec.as_ref());
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant();
+    holder.echo_begin();
+    holder.persist_journal(0);
+    assert!(holder.has_drained());
     holder.proposals.clear();
     holder.actions.clear();
     let other = PermitId { granted_at: LogIndex(12), ordinal: 0 };
     let release = signed(3).id();
     holder.assignment.held =
-        Some(HeldPermit { id: other, release, ..leased(PermitPhase::Granted) });
-    holder.told();
-    holder.passes(30);
-    assert!(!holder.drains() && !holder.actions.contains(&ServiceAction::Stop));
+        Some(HeldPermit { id: other, release, ..held_permit(PermitPhase::Granted) });
+    holder.sync_log();
+    holder.run_seconds(30);
+    assert!(!holder.has_drained() && !holder.actions.contains(&ServiceAction::Stop));
     assert_ne!(holder.condition(), None);
-    assert!(!matches!(holder.condition(), Some(Condition::Moving { .. })));
+    assert!(!matches!(holder.condition(), Some(ServiceCondition::Moving { .. })));
 }
 
 /// Otherwise a leader could mistake a service without a probe for one that is not ready.
 #[test]
-fn a_service_that_nobody_has_looked_at_yet_is_not_called_unready() {
+fn unprobed_service_is_not_reported_as_unready() {
     let mut holder = Holder::new(None);
-    holder.granted();
-    holder.take(Input::Service(
-        Slot::First.of(&web()),
-        ServiceEvent::Found { running: Some(Holder::old()) },
+    holder.grant();
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
+        ServiceEvent::Found { running: Some(Holder::old_release()) },
     ));
-    assert_eq!(holder.condition(), Some(Condition::Unseen));
-    holder.take(Input::Service(
-        Slot::First.of(&web()),
+    assert_eq!(holder.condition(), Some(ServiceCondition::Unseen));
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
         ServiceEvent::Probed(Err("status 503".to_owned().into())),
     ));
     let reason = "status 503".to_owned();
-    assert_eq!(holder.condition(), Some(Condition::Unready { reason }));
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
-    assert_eq!(holder.condition(), Some(Condition::Settling));
+    assert_eq!(holder.condition(), Some(ServiceCondition::Unready { reason }));
+    holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Probed(Ok(()))));
+    assert_eq!(holder.condition(), Some(ServiceCondition::Settling));
 }
 
 #[test]
 fn a_holder_whose_release_is_damaged_moves_nothing_and_hands_its_permit_back() {
     let mut holder = Holder::new(None);
     holder.damage = Some("damage in bin/web".to_owned());
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted();
-    holder.passes(1);
-    assert!(holder.handed_back() && holder.asked().is_none() && !holder.drains());
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant();
+    holder.run_seconds(1);
+    assert!(holder.handed_back() && holder.begin_nonce().is_none() && !holder.has_drained());
     let report = holder.agent.report(holder.now);
     assert_eq!(report.troubles[&Holder::new_release()], "damage in bin/web");
     assert!(!report.staged.contains(&Holder::new_release()));
 }
 
 #[test]
-fn who_asks_in_vain_hands_its_permit_back() {
+fn holder_without_an_echo_hands_its_permit_back() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.granted();
-    holder.passes(9);
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.grant();
+    holder.run_seconds(9);
     assert!(!holder.handed_back());
-    holder.passes(2);
+    holder.run_seconds(2);
     assert!(holder.handed_back());
 }
 
 #[test]
 fn a_service_that_is_not_ready_within_its_deadline_fails() {
     let mut holder = Holder::new(None);
-    holder.starts();
-    holder.passes(59);
-    assert!(!holder.failed());
-    holder.passes(5);
-    assert!(holder.failed());
+    holder.start_new_release();
+    holder.run_seconds(59);
+    assert!(!holder.has_failed());
+    holder.run_seconds(5);
+    assert!(holder.has_failed());
 }
 
 #[test]
 fn a_deadline_that_passed_while_the_machine_slept_is_no_failure() {
     let mut holder = Holder::new(None);
-    holder.starts();
+    holder.start_new_release();
     holder.now = holder.now.after(Duration::from_secs(3600));
-    holder.take(Input::Timeout);
-    holder.passes(1);
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
-    holder.passes(2);
-    assert!(!holder.failed() && holder.proved());
+    holder.handle(Input::Timeout);
+    holder.run_seconds(1);
+    holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Probed(Ok(()))));
+    holder.run_seconds(2);
+    assert!(!holder.has_failed() && holder.has_proved());
 }
 
 /// The rollout may have been aborted. Then nobody can resume it, and nothing else would close the permit.
 #[test]
-fn a_service_that_gets_ready_after_it_failed_is_proven_still() {
+fn service_that_gets_ready_after_a_failure_is_still_proven() {
     let mut holder = Holder::new(None);
-    holder.starts();
-    holder.passes(64);
-    assert!(holder.failed());
+    holder.start_new_release();
+    holder.run_seconds(64);
+    assert!(holder.has_failed());
     if let Some(held) = &mut holder.assignment.held {
         (held.failed, held.may_start) = (true, false);
     }
-    holder.told();
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Probed(Ok(()))));
-    holder.passes(2);
-    assert!(holder.proved());
+    holder.sync_log();
+    holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Probed(Ok(()))));
+    holder.run_seconds(2);
+    assert!(holder.has_proved());
 }
 
 #[test]
-fn what_was_ready_before_a_machine_slept_is_no_evidence() {
+fn readiness_expires_while_the_machine_sleeps() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.passes(2);
-    assert_eq!(holder.condition(), Some(Condition::Available));
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.run_seconds(2);
+    assert_eq!(holder.condition(), Some(ServiceCondition::Available));
     holder.now = holder.now.after(Duration::from_secs(3600));
-    holder.take(Input::Asked(Round { term: Term(1), number: 1 }));
-    assert_eq!(holder.condition(), Some(Condition::Unseen));
+    holder.handle(Input::ReportRequested(Round { term: Term(1), number: 1 }));
+    assert_eq!(holder.condition(), Some(ServiceCondition::Unseen));
 }
 
 /// A balancer may delay a proof for long.
 #[test]
-fn each_sleep_in_a_proof_is_followed_by_a_look() {
+fn each_sleep_during_a_proof_gets_time_for_another_probe() {
     let mut holder = Holder::new(None);
     holder.assignment.min_healthy = Duration::from_secs(60);
-    holder.starts();
+    holder.start_new_release();
     for _ in 0..2 {
         holder.now = holder.now.after(Duration::from_secs(3600));
-        holder.take(Input::Timeout);
-        assert!(!holder.failed());
-        holder.probed();
-        holder.passes(10);
+        holder.handle(Input::Timeout);
+        assert!(!holder.has_failed());
+        holder.pass_probe();
+        holder.run_seconds(10);
     }
-    holder.passes(60);
-    assert!(!holder.failed() && holder.proved());
+    holder.run_seconds(60);
+    assert!(!holder.has_failed() && holder.has_proved());
 }
 
 #[test]
-fn what_a_machine_sleeps_is_no_time_that_its_service_was_ready() {
+fn sleep_does_not_count_toward_min_healthy() {
     let mut holder = Holder::new(None);
-    holder.starts();
-    holder.probed();
+    holder.start_new_release();
+    holder.pass_probe();
     holder.now = holder.now.after(Duration::from_secs(3600));
-    holder.take(Input::Timeout);
-    assert!(!holder.proved(), "nobody has looked for an hour");
-    holder.probed();
-    assert!(!holder.proved(), "it is ready anew since now");
-    holder.passes(1);
-    assert!(holder.proved());
+    holder.handle(Input::Timeout);
+    assert!(!holder.has_proved(), "nobody has looked for an hour");
+    holder.pass_probe();
+    assert!(!holder.has_proved(), "it is ready anew since now");
+    holder.run_seconds(1);
+    assert!(holder.has_proved());
 }
 
 /// The rollout may have been aborted. Then nobody can resume it.
 #[test]
 fn a_service_that_died_after_it_failed_is_started_again() {
     let mut holder = Holder::new(None);
-    holder.starts();
-    holder.take(Input::Service(
-        Slot::First.of(&web()),
+    holder.start_new_release();
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
         ServiceEvent::Exited { reason: "killed".into() },
     ));
-    assert!(holder.failed());
+    assert!(holder.has_failed());
     if let Some(held) = &mut holder.assignment.held {
         (held.failed, held.may_start) = (true, false);
     }
-    holder.told();
+    holder.sync_log();
     holder.actions.clear();
-    holder.passes(5);
+    holder.run_seconds(5);
     let release = Holder::new_release();
     assert_eq!(holder.actions, [ServiceAction::Start { release }]);
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
-    holder.probed();
-    holder.passes(2);
-    assert!(holder.proved());
+    holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Started { release }));
+    holder.pass_probe();
+    holder.run_seconds(2);
+    assert!(holder.has_proved());
 }
 
 /// The rollout turns back while the old release drains. This release has been ready all along, but the balancer does
 /// not send to it yet.
 #[test]
-fn a_balancer_that_nobody_reads_has_its_time_after_a_drain_that_is_called_off() {
+fn unmonitored_balancer_gets_its_delay_after_a_canceled_drain() {
     let text = "[run]\ncommand = ['./web']\n[ready]\ntcp = '127.0.0.1:1'\n\
                 [drain]\nbalancer_delay = '3s'";
     let spec = parse(text).unwrap().spec;
-    let mut holder = Holder::of(None, spec.as_ref());
-    holder.told();
-    holder.runs(Some(Holder::old()));
-    holder.passes(60);
-    holder.granted();
-    holder.echoed();
-    holder.confirmed(0);
-    assert!(holder.drains());
+    let mut holder = Holder::with_spec(None, spec.as_ref());
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
+    holder.run_seconds(60);
+    holder.grant();
+    holder.echo_begin();
+    holder.persist_journal(0);
+    assert!(holder.has_drained());
     if let Some(held) = &mut holder.assignment.held {
-        held.release = Holder::old();
+        held.release = Holder::old_release();
     }
-    holder.told();
-    holder.passes(2);
-    assert!(!holder.proved(), "its balancer was told to send 2 s ago");
-    holder.passes(1);
-    assert!(holder.proved());
+    holder.sync_log();
+    holder.run_seconds(2);
+    assert!(!holder.has_proved(), "its balancer was told to send 2 s ago");
+    holder.run_seconds(1);
+    assert!(holder.has_proved());
 }
 
 #[test]
-fn a_permit_to_restart_stops_a_service_that_runs_the_release_already_once() {
-    let (release, mut holder) = (Holder::old(), Holder::new(None));
-    holder.told();
-    holder.runs(Some(release));
-    let held = HeldPermit { release, restart: true, ..leased(PermitPhase::Granted) };
+fn restart_permit_restarts_the_same_release_exactly_once() {
+    let (release, mut holder) = (Holder::old_release(), Holder::new(None));
+    holder.sync_log();
+    holder.find_running(Some(release));
+    let held = HeldPermit { release, restart: true, ..held_permit(PermitPhase::Granted) };
     holder.assignment.held = Some(held);
-    holder.told();
-    holder.noted();
-    holder.echoed();
-    holder.confirmed(0);
-    assert!(holder.drains());
-    holder.take(Input::Service(
-        Slot::First.of(&web()),
+    holder.sync_log();
+    holder.persist_request();
+    holder.echo_begin();
+    holder.persist_journal(0);
+    assert!(holder.has_drained());
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
         ServiceEvent::Exited { reason: "stopped".into() },
     ));
-    holder.confirmed(1);
-    holder.take(Input::Service(Slot::First.of(&web()), ServiceEvent::Started { release }));
-    holder.probed();
-    holder.passes(2);
+    holder.persist_journal(1);
+    holder.handle(Input::Service(Slot::First.with_name(&web()), ServiceEvent::Started { release }));
+    holder.pass_probe();
+    holder.run_seconds(2);
     let starts = holder.actions.iter().filter(|it| **it == ServiceAction::Start { release });
-    assert_eq!((starts.count(), holder.proved()), (1, true));
+    assert_eq!((starts.count(), holder.has_proved()), (1, true));
 }
 
 #[test]
 fn a_holder_waits_for_a_correction_that_has_not_arrived_yet() {
-    use crate::agent::releases::{Contents, StoreEvent};
+    use crate::agent::releases::{ManifestContents, StoreEvent};
 
     let (mut holder, header) = (Holder::new(None), signed(3));
-    holder.starts();
+    holder.start_new_release();
     holder.assignment.held.as_mut().unwrap().release = header.id();
     let (actions, journals) = (holder.actions.len(), holder.journals.len());
-    holder.told();
-    holder.passes(90);
-    assert!(!holder.failed());
+    holder.sync_log();
+    holder.run_seconds(90);
+    assert!(!holder.has_failed());
     assert_eq!((holder.actions.len(), holder.journals.len()), (actions, journals));
 
-    let contents = Contents { chunks: [].into(), service: None };
-    holder.take(Input::Store(StoreEvent::Present { header, contents, origin: false }));
+    let contents = ManifestContents { chunks: [].into(), service: None };
+    holder.handle(Input::Store(StoreEvent::Present { header, contents, origin: false }));
     assert!(holder.actions[actions..].contains(&ServiceAction::Stop), "{:?}", holder.actions);
 }

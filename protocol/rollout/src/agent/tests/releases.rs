@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::holder::signed;
 use super::mesh;
 use crate::agent::desired_state::DesiredState;
-use crate::agent::releases::{Contents, StoreCommand, StoreEvent};
-use crate::agent::retention::History;
+use crate::agent::releases::{ManifestContents, StoreCommand, StoreEvent};
+use crate::agent::retention::ReleaseHistory;
 use crate::agent::{Agent, Input, Output};
 use baton_base::id::{Incarnation, ReleaseId, Sequence};
 use baton_base::machine::Machine;
@@ -17,11 +17,11 @@ use baton_base::time::Instant;
 /// If staged releases were reported one by one, the agent could learn in between what it needs. The store would then
 /// drop one that is not reported yet, but is taken for staged later.
 #[test]
-fn what_is_found_staged_is_on_the_disk_still_when_it_is_taken_for_staged() {
+fn releases_reported_as_staged_are_never_pruned_at_startup() {
     let mut agent = Agent::new(mesh(), Incarnation(1), [].into(), None, [].into(), Rng::new(1));
-    let contents = Contents { chunks: Arc::new([]), service: None };
+    let contents = ManifestContents { chunks: Arc::new([]), service: None };
     let staged = [5, 4, 3, 2, 6].map(|sequence| (signed(sequence), contents.clone())).to_vec();
-    agent.handle(Instant::ZERO, Input::Store(StoreEvent::Found { staged }));
+    agent.handle(Instant::ZERO, Input::Store(StoreEvent::Loaded { staged }));
     let desired = DesiredState { incarnation: Some(Incarnation(1)), ..DesiredState::default() };
     agent.handle(Instant::ZERO, Input::DesiredState(Box::new(desired)));
     let mut kept = Vec::new();
@@ -37,11 +37,11 @@ fn what_is_found_staged_is_on_the_disk_still_when_it_is_taken_for_staged() {
 }
 
 /// Creates an agent with these releases on disk, and a group with this history.
-fn keeper(sequences: impl IntoIterator<Item = u64>, history: History) -> Agent {
+fn agent_with(sequences: impl IntoIterator<Item = u64>, history: ReleaseHistory) -> Agent {
     let mut agent = Agent::new(mesh(), Incarnation(1), [].into(), None, [].into(), Rng::new(1));
-    let contents = Contents { chunks: Arc::new([]), service: None };
+    let contents = ManifestContents { chunks: Arc::new([]), service: None };
     let staged = sequences.into_iter().map(|sequence| (signed(sequence), contents.clone()));
-    agent.handle(Instant::ZERO, Input::Store(StoreEvent::Found { staged: staged.collect() }));
+    agent.handle(Instant::ZERO, Input::Store(StoreEvent::Loaded { staged: staged.collect() }));
     let histories = [("web".parse().unwrap(), history)].into();
     let desired =
         DesiredState { incarnation: Some(Incarnation(1)), histories, ..DesiredState::default() };
@@ -49,12 +49,12 @@ fn keeper(sequences: impl IntoIterator<Item = u64>, history: History) -> Agent {
     agent
 }
 
-fn history(last: u64, returnable: &[u64], failed: &[u64]) -> History {
+fn history(last: u64, returnable: &[u64], failed: &[u64]) -> ReleaseHistory {
     let release = |sequence: &u64| signed(*sequence).id();
-    History {
+    ReleaseHistory {
         service: "web".parse().unwrap(),
         sequence: Some(Sequence(last)),
-        returnable: returnable.iter().map(release).collect(),
+        rollback_targets: returnable.iter().map(release).collect(),
         failed: failed.iter().map(release).collect(),
     }
 }
@@ -67,14 +67,14 @@ fn kept(agent: &Agent) -> Vec<u64> {
 
 /// Newer releases that failed must not displace the release to go back to.
 #[test]
-fn what_was_in_service_stays_and_what_can_never_run_goes() {
-    let agent = keeper(1..=9, history(6, &[5, 2, 1], &[3, 4]));
+fn rollback_targets_stay_and_releases_that_cannot_run_are_deleted() {
+    let agent = agent_with(1..=9, history(6, &[5, 2, 1], &[3, 4]));
     assert_eq!(kept(&agent), [1, 2, 5, 7, 8, 9]);
 }
 
 #[test]
-fn where_the_disk_is_full_the_failed_go_first_and_then_the_oldest() {
-    let mut agent = keeper([1, 2, 5, 7, 8, 9], history(6, &[5, 2, 1], &[8]));
+fn full_disk_evicts_failed_releases_first_and_then_the_oldest() {
+    let mut agent = agent_with([1, 2, 5, 7, 8, 9], history(6, &[5, 2, 1], &[8]));
     let mut went = Vec::new();
     loop {
         let before: BTreeSet<u64> = kept(&agent).into_iter().collect();
@@ -87,8 +87,8 @@ fn where_the_disk_is_full_the_failed_go_first_and_then_the_oldest() {
 }
 
 #[test]
-fn nothing_is_deleted_for_a_release_that_would_not_fit_all_the_same() {
-    let mut agent = keeper([1, 2, 5], history(6, &[5, 2, 1], &[]));
+fn nothing_is_evicted_for_a_release_that_would_not_fit_anyway() {
+    let mut agent = agent_with([1, 2, 5], history(6, &[5, 2, 1], &[]));
     agent.handle(Instant::ZERO, Input::Store(StoreEvent::NoRoomToSeed { missing: 4 }));
     assert_eq!(kept(&agent), [1, 2, 5]);
     agent.handle(Instant::ZERO, Input::Store(StoreEvent::NoRoomToSeed { missing: 2 }));
@@ -97,16 +97,16 @@ fn nothing_is_deleted_for_a_release_that_would_not_fit_all_the_same() {
 
 /// Otherwise two releases that do not both fit would displace each other forever.
 #[test]
-fn a_release_without_room_drives_out_only_what_is_worth_less() {
-    let mut agent = keeper([1, 7], history(6, &[1], &[]));
-    agent.handle(Instant::ZERO, Input::Heard(signed(8)));
+fn release_evicts_only_lower_ranked_releases() {
+    let mut agent = agent_with([1, 7], history(6, &[1], &[]));
+    agent.handle(Instant::ZERO, Input::Announced(signed(8)));
     let release: ReleaseId = signed(8).id();
     let full = || Input::Store(StoreEvent::NoRoom { release, missing: 1, reason: "full".into() });
     agent.handle(Instant::ZERO, full());
     assert_eq!(kept(&agent), [7]);
     agent.handle(Instant::ZERO, full());
     assert!(kept(&agent).is_empty());
-    agent.handle(Instant::ZERO, Input::Heard(signed(7)));
+    agent.handle(Instant::ZERO, Input::Announced(signed(7)));
     let (release, reason) = (signed(7).id(), "full".to_owned());
     agent.handle(Instant::ZERO, Input::Store(StoreEvent::NoRoom { release, missing: 1, reason }));
     let fetching: Vec<_> = agent.report(Instant::ZERO).fetching.into_keys().collect();
@@ -115,9 +115,9 @@ fn a_release_without_room_drives_out_only_what_is_worth_less() {
 
 /// The store keeps a seeded release until `Retain` names it for the first time.
 #[test]
-fn a_release_that_is_seeded_here_is_named_to_the_store() {
-    let mut agent = keeper([], history(6, &[], &[]));
-    let contents = Contents { chunks: Arc::new([]), service: None };
+fn locally_seeded_release_is_listed_in_retain() {
+    let mut agent = agent_with([], history(6, &[], &[]));
+    let contents = ManifestContents { chunks: Arc::new([]), service: None };
     let seeded = StoreEvent::Present { header: signed(7), contents, origin: true };
     agent.handle(Instant::ZERO, Input::Store(seeded));
     let named = |output: Output| match output {
@@ -130,23 +130,25 @@ fn a_release_that_is_seeded_here_is_named_to_the_store() {
 /// To go back to a release that no node has any more, an operator seeds it again.
 #[test]
 fn an_old_release_that_is_seeded_again_stays_until_it_is_rolled_out() {
-    let mut agent = keeper([5, 6, 7], history(6, &[5], &[]));
-    let contents = Contents { chunks: Arc::new([]), service: None };
+    let mut agent = agent_with([5, 6, 7], history(6, &[5], &[]));
+    let contents = ManifestContents { chunks: Arc::new([]), service: None };
     let seeded = StoreEvent::Present { header: signed(1), contents, origin: true };
     agent.handle(Instant::ZERO, Input::Store(seeded));
-    agent.handle(Instant::ZERO, Input::Heard(signed(8)));
+    agent.handle(Instant::ZERO, Input::Announced(signed(8)));
     assert_eq!(kept(&agent), [1, 5, 7]);
 }
 
 #[test]
 fn a_seed_sends_its_release_once_and_counts_it_as_staged_only_after_the_sync() {
-    let mut agent = keeper([], history(1, &[], &[]));
-    let (header, contents) = (signed(2), Contents { chunks: Arc::new([]), service: None });
+    let mut agent = agent_with([], history(1, &[], &[]));
+    let (header, contents) = (signed(2), ManifestContents { chunks: Arc::new([]), service: None });
     let mut take = |event| {
         agent.handle(Instant::ZERO, Input::Store(event));
         let outputs = Vec::from_iter(std::iter::from_fn(|| agent.poll_output()));
-        let sent =
-            outputs.iter().filter(|it| matches!(it, Output::Want(want) if want.origin)).count();
+        let sent = outputs
+            .iter()
+            .filter(|output| matches!(output, Output::Want(want) if want.origin))
+            .count();
         let is_published = outputs.iter().any(|it| matches!(it, Output::Publish(_)));
         (sent, is_published, agent.report(Instant::ZERO).staged.len())
     };
@@ -158,15 +160,16 @@ fn a_seed_sends_its_release_once_and_counts_it_as_staged_only_after_the_sync() {
 }
 
 #[test]
-fn a_check_that_is_asked_for_during_another_one_follows_it() {
-    let mut agent = keeper([1], history(1, &[1], &[]));
+fn check_requested_during_another_check_runs_afterward() {
+    let mut agent = agent_with([1], history(1, &[1], &[]));
     let release = signed(1).id();
     let mut checks = |input| {
         agent.handle(Instant::ZERO, input);
         let outputs = std::iter::from_fn(|| agent.poll_output());
-        let count =
-            outputs.filter(|it| matches!(it, Output::Store(StoreCommand::Check { .. }))).count();
-        (count, agent.library().is_startable(release))
+        let count = outputs
+            .filter(|output| matches!(output, Output::Store(StoreCommand::Check { .. })))
+            .count();
+        (count, agent.release_manager().is_startable(release))
     };
     let sound = || Input::Store(StoreEvent::Checked { release, damage: None });
     let inputs = [Input::Scrub, Input::Scrub, sound(), sound()];
@@ -174,10 +177,10 @@ fn a_check_that_is_asked_for_during_another_one_follows_it() {
 }
 
 #[test]
-fn a_release_that_the_scrub_finds_corrupt_starts_no_more_and_is_fetched_again() {
-    let (mut agent, release) = (keeper([1], history(1, &[1], &[])), signed(1).id());
+fn corrupt_release_is_not_startable_and_is_fetched_again() {
+    let (mut agent, release) = (agent_with([1], history(1, &[1], &[])), signed(1).id());
     agent.handle(Instant::ZERO, Input::Store(StoreEvent::Corrupt { release }));
-    assert!(!agent.library().is_startable(release));
+    assert!(!agent.release_manager().is_startable(release));
     let damage = Some("a file".to_owned());
     agent.handle(Instant::ZERO, Input::Store(StoreEvent::Checked { release, damage }));
     let mut outputs = std::iter::from_fn(|| agent.poll_output());

@@ -4,13 +4,13 @@ use super::holder::Holder;
 use super::web;
 use crate::agent::Input;
 use crate::agent::controller::ServiceAction;
-use crate::agent::report::Condition;
+use crate::agent::report::ServiceCondition;
 use crate::agent::service::ServiceEvent;
-use crate::fleet::command::Command;
-use crate::fleet::group::Standing;
+use crate::cluster::command::ClusterCommand;
+use crate::cluster::group::MemberState;
 use crate::slot::Slot;
 
-fn touched(holder: &Holder) -> bool {
+fn was_started_or_stopped(holder: &Holder) -> bool {
     let touches = |action: &ServiceAction| {
         matches!(action, ServiceAction::Start { .. } | ServiceAction::Stop)
     };
@@ -18,42 +18,45 @@ fn touched(holder: &Holder) -> bool {
 }
 
 #[test]
-fn a_service_that_a_person_has_stopped_stays_stopped_until_a_person_starts_it() {
+fn service_stopped_by_an_admin_stays_stopped() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
     let off = ServiceEvent::SwitchedOff { reason: "stopped by a person".to_owned() };
-    holder.take(Input::Service(Slot::First.of(&web()), off));
-    holder.passes(60);
-    assert!(matches!(holder.condition(), Some(Condition::SwitchedOff { .. })));
-    holder.granted();
-    holder.passes(2);
-    assert!(holder.handed_back() && !touched(&holder), "{:?}", holder.actions);
+    holder.handle(Input::Service(Slot::First.with_name(&web()), off));
+    holder.run_seconds(60);
+    assert!(matches!(holder.condition(), Some(ServiceCondition::SwitchedOff { .. })));
+    holder.grant();
+    holder.run_seconds(2);
+    assert!(holder.handed_back() && !was_started_or_stopped(&holder), "{:?}", holder.actions);
 
     holder.assignment.held = None;
-    holder.told();
-    holder.take(Input::Service(
-        Slot::First.of(&web()),
-        ServiceEvent::Started { release: Holder::old() },
+    holder.sync_log();
+    holder.handle(Input::Service(
+        Slot::First.with_name(&web()),
+        ServiceEvent::Started { release: Holder::old_release() },
     ));
-    holder.probed();
-    holder.passes(2);
-    assert_eq!(holder.condition(), Some(Condition::Available));
+    holder.pass_probe();
+    holder.run_seconds(2);
+    assert_eq!(holder.condition(), Some(ServiceCondition::Available));
 }
 
 #[test]
 fn a_service_that_its_supervisor_has_given_up_waits_for_a_permit() {
     let mut holder = Holder::new(None);
-    holder.told();
-    holder.runs(Some(Holder::old()));
+    holder.sync_log();
+    holder.find_running(Some(Holder::old_release()));
     let given_up = ServiceEvent::GivenUp { reason: "exit-code".to_owned() };
-    holder.take(Input::Service(Slot::First.of(&web()), given_up));
-    holder.passes(60);
-    assert!(matches!(holder.condition(), Some(Condition::Dead { .. })) && !touched(&holder));
-    holder.granted();
-    holder.echoed();
-    holder.confirmed(0);
-    holder.confirmed(1);
+    holder.handle(Input::Service(Slot::First.with_name(&web()), given_up));
+    holder.run_seconds(60);
+    assert!(
+        matches!(holder.condition(), Some(ServiceCondition::Dead { .. }))
+            && !was_started_or_stopped(&holder)
+    );
+    holder.grant();
+    holder.echo_begin();
+    holder.persist_journal(0);
+    holder.persist_journal(1);
     let release = Holder::new_release();
     assert!(holder.actions.contains(&ServiceAction::Start { release }));
 }
@@ -61,13 +64,13 @@ fn a_service_that_its_supervisor_has_given_up_waits_for_a_permit() {
 #[test]
 fn a_new_member_whose_service_already_runs_the_groups_release_is_not_restarted() {
     let mut holder = Holder::new(None);
-    holder.assignment.standing = Standing::New;
+    holder.assignment.member_state = MemberState::New;
     holder.assignment.installable = Some(Holder::new_release());
-    holder.told();
-    holder.runs(Some(Holder::new_release()));
-    holder.confirmed(0);
-    holder.passes(3);
-    let enrolls = |command: &Command| matches!(command, Command::Enroll { .. });
+    holder.sync_log();
+    holder.find_running(Some(Holder::new_release()));
+    holder.persist_journal(0);
+    holder.run_seconds(3);
+    let enrolls = |command: &ClusterCommand| matches!(command, ClusterCommand::Enroll { .. });
     assert!(holder.proposals.iter().any(enrolls), "{:?}", holder.proposals);
-    assert!(!touched(&holder), "{:?}", holder.actions);
+    assert!(!was_started_or_stopped(&holder), "{:?}", holder.actions);
 }

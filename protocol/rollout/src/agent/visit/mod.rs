@@ -1,10 +1,10 @@
 //! Visit: a node asks an instance for the pages that users would ask for, before any of them does (rule Visit of `docs/safety.md`).
 //!
-//! The runtime makes the requests, and returns a [`Tour`]. [`verdict`] compares it with that of the old instance. The controller of
+//! The runtime makes the requests, and returns a [`VisitResult`]. [`comparison`] compares it with that of the old instance. The controller of
 //! the service orders the visits, and the leader says whether other servers fail, too. [`real_site`] asks through the balancer.
 
+pub mod comparison;
 pub mod real_site;
-pub mod verdict;
 
 use core::fmt;
 use core::net::IpAddr;
@@ -15,18 +15,18 @@ use serde::{Deserialize, Serialize};
 
 use baton_base::codec::{Field, Variant};
 use baton_base::id::{RolloutId, Round};
-use real_site::SiteOrder;
+use real_site::SiteVisitRequest;
 
 /// Page that each visit asks for first, unless the site has another one.
 pub const FRONT_PAGE: &str = "/";
 
 /// Time limit for an answer of a new instance, and for one with which it is compared. A page near the limit decides nothing.
-pub const NEW_ANSWERS_WITHIN: Duration = Duration::from_secs(10);
-pub(super) const OLD_ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+pub const NEW_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const BASELINE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Site in front of a group, as far as its service can tell it from another one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Site {
+pub struct BalancerSite {
     /// Name of the site, if its balancer knows one.
     pub host: Option<String>,
     /// Whether users come by HTTPS.
@@ -52,35 +52,35 @@ pub enum VisitRule {
 
 /// Order for one visit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VisitOrder {
+pub struct VisitRequest {
     /// Number that the result repeats.
     pub number: u64,
     /// Paths of the pages.
     pub pages: Vec<String>,
     /// Site whose requests the instance gets.
-    pub site: Option<Site>,
+    pub site: Option<BalancerSite>,
     /// Time limit for each answer.
-    pub within: Duration,
+    pub timeout: Duration,
 }
 
 /// Result of one visit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tour {
+pub struct VisitResult {
     /// The pages in their order, and then the files that they name.
-    pub stops: Vec<Stop>,
+    pub stops: Vec<VisitedResource>,
     /// Last lines of the service, if a page has failed.
     pub output: String,
 }
 
 /// Request of a visit, with the redirects that follow from it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stop {
+pub struct VisitedResource {
     /// Path that was asked for. That of a file has no query.
     pub path: String,
     /// Use that a browser would make of the answer.
-    pub kind: Kind,
+    pub kind: ResourceKind,
     /// Last answer.
-    pub answer: Answer,
+    pub answer: VisitResponse,
     /// Path to which redirects have led, without its query.
     pub led_to: Option<String>,
     /// Whether the last answer lets a browser ask again for a 304.
@@ -89,7 +89,7 @@ pub struct Stop {
 
 /// Use of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Kind {
+pub enum ResourceKind {
     /// Page that a user opens.
     Page,
     /// Style sheet of a page.
@@ -102,7 +102,7 @@ pub enum Kind {
 
 /// End of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum VisitResponse {
     /// Status code. A redirect is one that leaves the site, or leads to HTTPS.
     Status(u16),
     /// A page has come in place of a file, as from a service that answers all unknown paths with its first page.
@@ -115,7 +115,7 @@ pub enum Answer {
 
 /// Word of the leader to a server of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum VisitWord {
+pub enum VisitMessage {
     /// A page fails on a new instance of the group: visit the instance in service.
     LookAgain,
     /// The pages that fail on this server fail on the others, too.
@@ -127,7 +127,7 @@ pub enum VisitWord {
     /// The real site serves these files without the group.
     ServedBySite(#[serde(with = "Variant::<6>")] BTreeSet<String>),
     /// The node beside a balancer is to visit the real site.
-    RealSite(#[serde(with = "Variant::<6>")] SiteOrder),
+    RealSite(#[serde(with = "Variant::<6>")] SiteVisitRequest),
 }
 
 /// Facts from the visits of one service.
@@ -135,7 +135,7 @@ pub enum VisitWord {
 pub struct VisitReport {
     /// Pages that fail on the new instance, which therefore gets no users.
     pub doubted: Vec<String>,
-    /// Pages that have failed after the word [`VisitWord::LookAgain`], with the round in which that visit began.
+    /// Pages that have failed after the word [`VisitMessage::LookAgain`], with the round in which that visit began.
     pub second_look: Option<(Round, Vec<String>)>,
     /// Findings that stop nothing, with the rollout in which they were made.
     pub warnings: Option<(RolloutId, Vec<String>)>,
@@ -156,7 +156,7 @@ pub struct VisitReport {
     pub missing_files: Vec<String>,
 }
 
-impl Site {
+impl BalancerSite {
     /// Returns the path of the front page behind a site, or without any.
     pub fn front_page_of(site: Option<&Self>) -> &str {
         site.and_then(|it| it.front_page.as_deref())
@@ -165,7 +165,7 @@ impl Site {
     }
 }
 
-impl Answer {
+impl VisitResponse {
     /// Whether a user would see that the service is out of order.
     pub fn is_broken(&self) -> bool {
         matches!(self, Self::Status(500..) | Self::Loop | Self::Silence(_))
@@ -177,35 +177,44 @@ impl Answer {
     }
 }
 
-impl Tour {
+impl VisitResult {
     /// Returns the paths of the pages that are out of order.
     pub fn broken_pages(&self) -> Vec<String> {
-        let broken = self.stops.iter().filter(|it| it.kind == Kind::Page && it.answer.is_broken());
+        let broken = self
+            .stops
+            .iter()
+            .filter(|resource| resource.kind == ResourceKind::Page && resource.answer.is_broken());
         broken.map(|it| it.path.clone()).collect()
     }
 
     /// Returns the status with which the front page has answered, unless it is out of order.
-    pub fn front_page(&self) -> Option<u16> {
+    pub fn front_page_status(&self) -> Option<u16> {
         match self.stops.first()?.answer {
-            Answer::Status(status @ ..500) => Some(status),
+            VisitResponse::Status(status @ ..500) => Some(status),
             _ => None,
         }
     }
 
     /// Returns a visit that has only seen the front page.
-    pub fn of_front_page(path: &str, answer: Answer) -> Self {
+    pub fn from_front_page(path: &str, response: VisitResponse) -> Self {
         let path = path.to_owned();
-        let stop = Stop { path, kind: Kind::Page, answer, led_to: None, has_validator: false };
-        Self { stops: vec![stop], output: String::new() }
+        let resource = VisitedResource {
+            path,
+            kind: ResourceKind::Page,
+            answer: response,
+            led_to: None,
+            has_validator: false,
+        };
+        Self { stops: vec![resource], output: String::new() }
     }
 
-    fn find(&self, path: &str) -> Option<&Stop> {
+    fn find(&self, path: &str) -> Option<&VisitedResource> {
         self.stops.iter().find(|it| it.path == path)
     }
 }
 
 /// Writes words such as "answers 500".
-impl fmt::Display for Answer {
+impl fmt::Display for VisitResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Status(status) => write!(f, "answers {status}"),
@@ -217,15 +226,19 @@ impl fmt::Display for Answer {
 }
 
 /// Writes a sentence such as "the script /app.js answers 404".
-impl fmt::Display for Stop {
+impl fmt::Display for VisitedResource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self.kind {
-            Kind::Page => "",
-            Kind::Style => "the style sheet ",
-            Kind::Script => "the script ",
-            Kind::Image => "the image ",
+            ResourceKind::Page => "",
+            ResourceKind::Style => "the style sheet ",
+            ResourceKind::Script => "the script ",
+            ResourceKind::Image => "the image ",
         };
-        match self.led_to.as_ref().filter(|it| **it != self.path && self.answer != Answer::Loop) {
+        match self
+            .led_to
+            .as_ref()
+            .filter(|destination| **destination != self.path && self.answer != VisitResponse::Loop)
+        {
             Some(end) => write!(f, "{what}{} leads to {end}, which {}", self.path, self.answer),
             None => write!(f, "{what}{} {}", self.path, self.answer),
         }

@@ -6,27 +6,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::Tour;
+use super::VisitResult;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, Term};
 use baton_base::time::Instant;
 
 /// Time within which the runtime answers an order.
-pub const VISITED_WITHIN: Duration = Duration::from_secs(40);
+pub const SITE_VISIT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Time for which a result is reported after the leader has last asked for it.
-const REPORTED_FOR: Duration = Duration::from_secs(2);
+const RESULT_RETENTION: Duration = Duration::from_secs(2);
 
 /// Files that one order names.
 pub const FILES_MAX: usize = 32;
 
 /// Order for one visit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SiteOrder {
+pub struct SiteVisitRequest {
     /// Id that the result repeats.
     pub id: (Term, u64),
     /// Addresses to which the balancer sends, by the release that answers there.
-    pub sides: BTreeMap<Side, BTreeSet<SocketAddr>>,
+    pub sides: BTreeMap<ServingRelease, BTreeSet<SocketAddr>>,
     /// Whether tours are wanted even if nobody knows which release has answered them.
     pub takes_any: bool,
     /// Files that a new instance lacks.
@@ -35,7 +35,7 @@ pub struct SiteOrder {
 
 /// Release that has answered a visit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Side {
+pub enum ServingRelease {
     /// The release that the rollout replaces.
     Old,
     /// The release of the rollout.
@@ -46,11 +46,11 @@ pub enum Side {
 
 /// Result of an order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SiteVisit {
+pub struct SiteVisitResult {
     /// Id of the order.
     pub id: (Term, u64),
     /// Front page and its files, as each release has answered.
-    pub tours: Vec<(Side, Tour)>,
+    pub tours: Vec<(ServingRelease, VisitResult)>,
     /// Files of the order that the site serves without the group.
     pub own_files: BTreeSet<String>,
     /// Requests of the visit that the balancer has counted among those of users.
@@ -60,7 +60,7 @@ pub struct SiteVisit {
 #[derive(Debug)]
 enum State {
     Running,
-    Reported(Instant, SiteVisit),
+    Reported(Instant, SiteVisitResult),
 }
 
 /// Visits of this node, one at a time for each group.
@@ -69,15 +69,15 @@ pub(in crate::agent) struct SiteVisits(BTreeMap<GroupName, State>);
 
 impl SiteVisits {
     /// Takes an order, which the leader repeats until it has the result. Returns whether a visit begins.
-    pub(in crate::agent) fn begins(
+    pub(in crate::agent) fn try_begin(
         &mut self,
         now: Instant,
         group: &GroupName,
-        order: &SiteOrder,
+        request: &SiteVisitRequest,
     ) -> bool {
         match self.0.get_mut(group) {
             Some(State::Running) => {}
-            Some(State::Reported(since, visit)) if visit.id == order.id => *since = now,
+            Some(State::Reported(since, visit)) if visit.id == request.id => *since = now,
             _ => {
                 self.0.insert(group.clone(), State::Running);
                 return true;
@@ -86,13 +86,18 @@ impl SiteVisits {
         false
     }
 
-    pub(in crate::agent) fn ended(&mut self, now: Instant, group: GroupName, visit: SiteVisit) {
+    pub(in crate::agent) fn on_ended(
+        &mut self,
+        now: Instant,
+        group: GroupName,
+        visit: SiteVisitResult,
+    ) {
         self.0.insert(group, State::Reported(now, visit));
     }
 
-    pub(in crate::agent) fn report(&self, now: Instant) -> BTreeMap<GroupName, SiteVisit> {
+    pub(in crate::agent) fn report(&self, now: Instant) -> BTreeMap<GroupName, SiteVisitResult> {
         let fresh = self.0.iter().filter_map(|(group, state)| match state {
-            State::Reported(since, visit) if now.since(*since) < REPORTED_FOR => {
+            State::Reported(since, visit) if now.since(*since) < RESULT_RETENTION => {
                 Some((group.clone(), visit.clone()))
             }
             _ => None,

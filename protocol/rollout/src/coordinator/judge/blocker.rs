@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::{DisruptionBudget, RolloutEvaluation};
-use crate::agent::report::Condition;
-use crate::fleet::cap::Allowance;
-use crate::fleet::permit::Permit;
-use crate::fleet::policy::CapError;
+use crate::agent::report::ServiceCondition;
+use crate::cluster::cap::CapRule;
+use crate::cluster::permit::Permit;
+use crate::cluster::policy::CapError;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::level::Level;
@@ -16,76 +16,79 @@ use baton_base::text;
 const NAMED_MAX: usize = 3;
 
 /// Maximum bytes of the complaint about each member.
-const COMPLAINT_BYTES_MAX: usize = 400;
+const DESCRIPTION_BYTES_MAX: usize = 400;
 
 impl<'a> RolloutEvaluation<'a> {
     /// Returns why no member of `behind` gets a permit for `target`; `None` if the rollout only waits for a server that
     /// makes progress.
     pub(super) fn blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Option<String> {
         // The cap holds up no installation.
-        if let Err(error) = self.fleet.allowance(self.group, true)
+        if let Err(error) = self.cluster.cap_rule(self.group, true)
             && !behind.is_empty()
         {
             return Some(self.hotfix_advice(behind).unwrap_or_else(|| error.to_string()));
         }
         let restarts = |node: &NodeId| {
-            let report = self.evidence.fresh(self.now, self.fleet, *node);
+            let report = self.reports.fresh_report(self.now, self.cluster, *node);
             report.is_some_and(|it| it.staged.contains(&target))
-                && !self.evidence.switches_to(self.now, self.fleet, self.name, *node, target)
-                && self.fleet.permit_in(self.name, *node).is_none()
+                && !self.reports.switches_to(self.now, self.cluster, self.name, *node, target)
+                && self.cluster.permit_in(self.name, *node).is_none()
         };
-        if matches!(self.fleet.allowance(self.group, true), Ok(Allowance::Switches))
+        if matches!(self.cluster.cap_rule(self.group, true), Ok(CapRule::FileSwitchOnly))
             && behind.iter().any(restarts)
         {
-            return Some(CapError::Alone.to_string());
+            return Some(CapError::SingleServer.to_string());
         }
         if let Some(node) = self.awaited_upgrade() {
             return Some(format!(
                 "{} is {}",
-                self.called(node),
-                self.fleet.describe_maintenance(node)?
+                self.node_name(node),
+                self.cluster.describe_maintenance(node)?
             ));
         }
-        if self.is_one_on_its_way() {
+        if self.is_any_server_progressing() {
             return None;
         }
         let reason = self
-            .lost_holder()
-            .or_else(|| self.slow_disks(behind, target))
+            .lost_holder_blocker()
+            .or_else(|| self.slow_disk_blocker(behind, target))
             .or_else(|| self.hotfix_advice(behind))
-            .or_else(|| self.task_obstacle())
-            .or_else(|| self.other_task())
+            .or_else(|| self.task_blocker())
+            .or_else(|| self.other_group_task_blocker())
             .or_else(|| {
-                self.evidence.blocking_balancer(self.now, self.fleet, (self.name, self.group))
+                self.reports.blocking_balancer(self.now, self.cluster, (self.name, self.group))
             })
-            .or_else(|| self.balancer_obstacle())
-            .or_else(|| self.out_of_reach())
-            .or_else(|| self.fleet.blue_green_obstacle(self.name, self.group))
-            .or_else(|| self.last_serving(behind))
+            .or_else(|| self.balancer_blocker())
+            .or_else(|| self.connection_blocker())
+            .or_else(|| self.cluster.blue_green_blocker(self.name, self.group))
+            .or_else(|| self.last_server_blocker(behind))
             .or_else(|| {
-                Some(self.last_in_zone(behind).unwrap_or_default() + &self.out_of_service()?)
+                Some(
+                    self.zone_blocker_prefix(behind).unwrap_or_default()
+                        + &self.unavailable_servers_blocker()?,
+                )
             })
-            .or_else(|| self.wrong_share(behind))
+            .or_else(|| self.traffic_share_blocker(behind))
             .or_else(|| self.missing_assets())
             .or_else(|| {
-                self.prepared()
-                    .filter(|_| self.rollout.prepares())
-                    .find_map(|node| self.green_obstacle(node))
+                self.prepared_members()
+                    .filter(|_| self.rollout.is_preparing())
+                    .find_map(|node| self.green_blocker(node))
             })
-            .or_else(|| self.unswitched(target))
-            .or_else(|| self.elsewhere(behind))
-            .unwrap_or_else(|| self.not_staged(behind, target));
+            .or_else(|| self.incomplete_switch(target))
+            .or_else(|| self.other_group_cap_blocker(behind))
+            .unwrap_or_else(|| self.not_staged_blocker(behind, target));
         Some(reason)
     }
 
     /// Names the consent that the last server of the group needs, if that server is still to be updated.
     fn hotfix_advice(self, behind: &BTreeSet<NodeId>) -> Option<String> {
-        let Self { fleet, name, group, rollout, .. } = self;
-        let is_due = !group.has_consent(fleet.level())
-            && !group.is_going_back()
-            && behind.iter().any(|node| !self.is_silent(*node));
-        let advice =
-            fleet.hotfix_advice((name, group), Some(rollout.release), |node| self.is_silent(node));
+        let Self { cluster, name, group, rollout, .. } = self;
+        let is_due = !group.has_downtime_consent(cluster.level())
+            && !group.is_rolling_back()
+            && behind.iter().any(|node| !self.is_unreachable(*node));
+        let advice = cluster
+            .hotfix_advice((name, group), Some(rollout.release), |node| self.is_unreachable(node));
         advice.filter(|_| is_due)
     }
 
@@ -93,42 +96,43 @@ impl<'a> RolloutEvaluation<'a> {
     pub(super) fn is_holder_moving(self) -> bool {
         let mut holders = self
             .permits()
-            .filter(|permit| !self.has_former_port(permit.node))
+            .filter(|permit| !self.has_stale_port(permit.node))
             .filter_map(|permit| self.service(permit.node));
         holders.any(|holder| {
-            matches!(holder.condition, Condition::Moving { .. } | Condition::Settling)
+            matches!(holder.condition, ServiceCondition::Moving { .. } | ServiceCondition::Settling)
         })
     }
 
     /// Whether a holder may not go on until a balancer has its new port, for which there is no deadline.
-    fn has_former_port(self, node: NodeId) -> bool {
-        self.evidence.former_port(self.now, self.fleet, self.name, node).is_some()
+    fn has_stale_port(self, node: NodeId) -> bool {
+        self.reports.stale_port_blocker(self.now, self.cluster, self.name, node).is_some()
     }
 
     /// Whether a holder is moving its service, which has its own deadlines, or a service only starts or waits for `min_healthy`.
-    fn is_one_on_its_way(self) -> bool {
+    fn is_any_server_progressing(self) -> bool {
         let condition = |node| self.service(node).map(|service| &service.condition);
         let moves = |node| match condition(node) {
-            _ if self.has_former_port(node) => false,
-            Some(Condition::Moving { .. }) => true,
-            Some(Condition::AwaitsBalancer) | None => false,
+            _ if self.has_stale_port(node) => false,
+            Some(ServiceCondition::Moving { .. }) => true,
+            Some(ServiceCondition::AwaitsBalancer) | None => false,
             Some(_) => {
                 let is_working = self
-                    .fleet
+                    .cluster
                     .permit_in(self.name, node)
                     .is_some_and(|it| it.has_begun() && it.failure().is_none());
                 is_working && self.service(node).is_some_and(|service| service.spare.is_some())
             }
         };
-        let settles = |node| matches!(condition(node), Some(Condition::Settling));
+        let settles = |node| matches!(condition(node), Some(ServiceCondition::Settling));
         // The end of maintenance is up to people, so the rollout names it as an obstacle.
-        let mut steps = self.places().filter(|permit| permit.step().is_some());
-        let runs = |permit: &Permit| permit.task().is_some() && !self.is_silent(permit.node);
-        self.places().any(runs)
+        let mut steps = self.permits_under_cap().filter(|permit| permit.step().is_some());
+        let runs = |permit: &Permit| permit.task().is_some() && !self.is_unreachable(permit.node);
+        self.permits_under_cap().any(runs)
             || steps.any(|permit| moves(permit.node))
             || self.group.present().any(settles)
-            || self.newcomers().any(|node| {
-                condition(node).is_some_and(|it| it.is_starting() && *it != Condition::Unseen)
+            || self.new_members().any(|node| {
+                condition(node)
+                    .is_some_and(|state| state.is_starting() && *state != ServiceCondition::Unseen)
             })
     }
 
@@ -139,40 +143,42 @@ impl<'a> RolloutEvaluation<'a> {
         target: ReleaseId,
     ) -> impl Iterator<Item = NodeId> {
         let is_busy = move |node: &NodeId| {
-            let report = self.evidence.fresh(self.now, self.fleet, *node);
+            let report = self.reports.fresh_report(self.now, self.cluster, *node);
             // A repair or a new attempt may go on for ever.
-            report.is_some_and(|it| {
-                it.awaits_disk.contains(&target) && !it.troubles.contains_key(&target)
+            report.is_some_and(|fresh| {
+                fresh.awaits_disk.contains(&target) && !fresh.troubles.contains_key(&target)
             })
         };
-        let busy = behind.iter().copied().chain(self.newcomers()).filter(is_busy).collect_set();
+        let busy = behind.iter().copied().chain(self.new_members()).filter(is_busy).collect_set();
         let counts = !busy.is_empty()
-            && self.lost_holder().is_none()
-            && self.evidence.unavailable(self.now, self.fleet, self.name, self.group).is_empty();
+            && self.lost_holder_blocker().is_none()
+            && self.reports.unavailable(self.now, self.cluster, self.name, self.group).is_empty();
         busy.into_iter().filter(move |_| counts)
     }
 
-    fn slow_disks(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Option<String> {
-        let nodes = cut(self.busy_disks(behind, target).map(|it| self.called(it)).collect())?;
+    fn slow_disk_blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Option<String> {
+        let nodes =
+            join_truncated(self.busy_disks(behind, target).map(|it| self.node_name(it)).collect())?;
         Some(format!(
             "the files of the release are still being written or checked on {nodes}: look at the disk and the load there"
         ))
     }
 
     /// Names the task of another group for which one of this group waits: a server runs one task at a time.
-    fn other_task(self) -> Option<String> {
+    fn other_group_task_blocker(self) -> Option<String> {
         let task = self.rollout.due_task().filter(|_| {
-            self.rollout.awaits_first_task() || self.awaited(self.rollout.release).is_empty()
+            self.rollout.awaits_first_task()
+                || self.awaited_members(self.rollout.release).is_empty()
         })?;
         let left =
-            self.fleet.task_servers(self.name).filter(|node| !task.servers.done.contains(node));
+            self.cluster.task_servers(self.name).filter(|node| !task.servers.done.contains(node));
         let (node, other) = left
-            .flat_map(|node| self.fleet.permits_of(node))
+            .flat_map(|node| self.cluster.permits_of(node))
             .find_map(|it| Some((it.node, it.task()?)))?;
         Some(format!(
             "the task {} waits until {} has ended the task {} of the group {}",
             task.title.name,
-            self.called(node),
+            self.node_name(node),
             other.name,
             other.group
         ))
@@ -180,18 +186,18 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Returns the permits that take a place under this group's cap, of any rollout, and those for its tasks: on the first
     /// deployment, no member counts yet.
-    fn places(self) -> impl Iterator<Item = &'a Permit> {
-        let disrupted = self.fleet.disrupted(self.name, self.group);
-        self.fleet.permits_in(self.name).filter(move |permit| {
+    fn permits_under_cap(self) -> impl Iterator<Item = &'a Permit> {
+        let disrupted = self.cluster.disrupted(self.name, self.group);
+        self.cluster.permits_in(self.name).filter(move |permit| {
             let runs_task = permit.task().is_some_and(|task| task.group == *self.name);
             disrupted.contains(&permit.node) || runs_task
         })
     }
 
-    fn lost_holder(self) -> Option<String> {
-        let removed = |node: NodeId| self.fleet.removed().contains_key(&node);
-        let lost = |it: &&Permit| removed(it.node) || self.is_silent(it.node);
-        let permit = self.places().find(lost)?;
+    fn lost_holder_blocker(self) -> Option<String> {
+        let removed = |node: NodeId| self.cluster.removed().contains_key(&node);
+        let lost = |permit: &&Permit| removed(permit.node) || self.is_unreachable(permit.node);
+        let permit = self.permits_under_cap().find(lost)?;
         let how =
             if removed(permit.node) { "was removed:" } else { "is silent: bring it back, or" };
         // Without requests from the balancer, a task goes on.
@@ -202,60 +208,69 @@ impl<'a> RolloutEvaluation<'a> {
         Some(format!(
             "{} holds permit {} and {how} if it is {fenced}: baton rollout override {} \
              --fenced --reason WHY{}",
-            self.called(permit.node),
+            self.node_name(permit.node),
             permit.id,
             permit.id,
-            self.wider_cap().unwrap_or_default()
+            self.wider_cap_advice().unwrap_or_default()
         ))
     }
 
     /// Names the first server that a balancer could not follow. A silent server has no agent-check, and is named for that.
-    fn balancer_obstacle(self) -> Option<String> {
-        let obstacle =
-            |node| self.evidence.balancer_obstacle(self.now, self.fleet, self.name, node);
-        self.group.counted().filter(|node| !self.is_silent(*node)).find_map(obstacle)
+    fn balancer_blocker(self) -> Option<String> {
+        let blocker = |node| self.reports.balancer_blocker(self.now, self.cluster, self.name, node);
+        self.group.counted().filter(|node| !self.is_unreachable(*node)).find_map(blocker)
     }
 
-    fn out_of_service(self) -> Option<String> {
-        let unavailable = self.evidence.unavailable(self.now, self.fleet, self.name, self.group);
-        let newcomers = self.newcomers().filter(|node| self.evidence.last_report(*node).is_some());
-        let doubles = self.group.counted().filter(|node| self.evidence.is_double(self.now, *node));
-        let ill = unavailable.into_iter().chain(newcomers).chain(doubles).collect_set();
-        let mut named: Vec<_> = ill.iter().map(|node| self.complaint(*node)).collect();
+    fn unavailable_servers_blocker(self) -> Option<String> {
+        let unavailable = self.reports.unavailable(self.now, self.cluster, self.name, self.group);
+        let new_members =
+            self.new_members().filter(|node| self.reports.last_report(*node).is_some());
+        let duplicates =
+            self.group.counted().filter(|node| self.reports.is_duplicated(self.now, *node));
+        let unhealthy = unavailable.into_iter().chain(new_members).chain(duplicates).collect_set();
+        let mut named: Vec<_> = unhealthy.iter().map(|node| self.describe_member(*node)).collect();
         // A holder that no longer counts still takes a place under the cap.
-        let uncounted = self.places().filter(|permit| !self.group.counts(permit.node));
+        let uncounted = self.permits_under_cap().filter(|permit| !self.group.counts(permit.node));
         named.extend(
-            uncounted
-                .map(|permit| format!("{} holds permit {}", self.called(permit.node), permit.id)),
+            uncounted.map(|permit| {
+                format!("{} holds permit {}", self.node_name(permit.node), permit.id)
+            }),
         );
-        let out = cut(named)?;
+        let out = join_truncated(named)?;
         let name = self.name;
         if self.group.stable.is_none()
             && self.group.counted().next().is_none()
-            && self.fleet.level() >= Level::FOURTH
+            && self.cluster.level() >= Level::FOURTH
         {
             return Some(format!(
                 "{out}; mend it, or deploy a correction. For the cause, there: {}",
-                self.log()
+                self.log_hint()
             ));
         }
-        let first = ill.first().copied().or_else(|| self.places().next().map(|it| it.node))?;
-        let wider = self.places().next().and_then(|_| self.wider_cap()).unwrap_or_default();
+        let first = unhealthy
+            .first()
+            .copied()
+            .or_else(|| self.permits_under_cap().next().map(|it| it.node))?;
+        let wider = self
+            .permits_under_cap()
+            .next()
+            .and_then(|_| self.wider_cap_advice())
+            .unwrap_or_default();
         if !self.group.can_do_without(first) {
-            return Some(match self.is_silent(first) {
+            return Some(match self.is_unreachable(first) {
                 true => format!("{out}; it is the only server of {name}, so bring it back{wider}"),
                 false => format!(
                     "{out}; it is the only server of {name}, so mend it. For the cause, there: {}{wider}",
-                    self.log()
+                    self.log_hint()
                 ),
             });
         }
-        let is_awaited = self.is_silent(first)
+        let is_awaited = self.is_unreachable(first)
             && self.group.counts(first)
             && self.group.can_spare_one()
-            && self.evidence.is_cut_off(self.now, self.fleet, name, first);
-        let after = self.group.policy.absent_after.time();
-        let advice = match after.filter(|_| is_awaited && self.fleet.level() >= Level::FOURTH) {
+            && self.reports.is_cut_off(self.now, self.cluster, name, first);
+        let after = self.group.policy.absent_after.duration();
+        let advice = match after.filter(|_| is_awaited && self.cluster.level() >= Level::FOURTH) {
             Some(after) => format!(
                 "after {} s of silence, the rollout goes on without it. To go on now",
                 after.as_secs()
@@ -264,44 +279,51 @@ impl<'a> RolloutEvaluation<'a> {
         };
         Some(format!(
             "{out}; {advice}: baton server quarantine {} -g {name}{wider}",
-            self.called(first)
+            self.node_name(first)
         ))
     }
 
     /// Returns the beginning of a reason if a server has to stay for its zone.
-    fn last_in_zone(self, behind: &BTreeSet<NodeId>) -> Option<String> {
-        let budget = DisruptionBudget::around(self.now, self.fleet, self.evidence, self.name);
+    fn zone_blocker_prefix(self, behind: &BTreeSet<NodeId>) -> Option<String> {
+        let budget = DisruptionBudget::for_group(self.now, self.cluster, self.reports, self.name);
         behind.iter().find_map(|node| {
-            Some(self.fleet.last_in_zone(*node, self.name, budget.emptied_zone(*node)?) + ", as ")
+            Some(
+                self.cluster.last_in_zone_message(*node, self.name, budget.emptied_zone(*node)?)
+                    + ", as ",
+            )
         })
     }
 
     /// Names members for which another of their groups has no room, which matters only below the fourth level.
-    fn elsewhere(self, behind: &BTreeSet<NodeId>) -> Option<String> {
-        let budget = DisruptionBudget::around(self.now, self.fleet, self.evidence, self.name);
+    fn other_group_cap_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
+        let budget = DisruptionBudget::for_group(self.now, self.cluster, self.reports, self.name);
         let full = |node: NodeId| {
-            let names: Vec<_> =
-                budget.full(node).filter(|it| *it != self.name).map(ToString::to_string).collect();
+            let names: Vec<_> = budget
+                .full_groups(node)
+                .filter(|it| *it != self.name)
+                .map(ToString::to_string)
+                .collect();
             let of = names.join(", ");
             (!names.is_empty())
-                .then(|| format!("{} is in {of} too, whose cap is used up (from level 4 on, groups are independent: baton level)", self.called(node)))
+                .then(|| format!("{} is in {of} too, whose cap is used up (from level 4 on, groups are independent: baton level)", self.node_name(node)))
         };
-        cut(behind.iter().filter_map(|node| full(*node)).collect())
+        join_truncated(behind.iter().filter_map(|node| full(*node)).collect())
     }
 
-    fn not_staged(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> String {
-        let lacks = |node: &NodeId| {
-            let report = self.evidence.fresh(self.now, self.fleet, *node)?;
+    fn not_staged_blocker(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> String {
+        let describe_missing = |node: &NodeId| {
+            let report = self.reports.fresh_report(self.now, self.cluster, *node)?;
             if report.staged.contains(&target) {
                 return None;
             }
             let trouble = report.troubles.get(&target).map(|trouble| format!(" ({trouble})"));
-            Some(format!("{}{}", self.called(*node), trouble.unwrap_or_default()))
+            Some(format!("{}{}", self.node_name(*node), trouble.unwrap_or_default()))
         };
-        let lacking = cut(behind.iter().filter_map(lacks).collect());
-        lacking.map_or_else(
+        let missing = join_truncated(behind.iter().filter_map(describe_missing).collect());
+        missing.map_or_else(
             || {
-                let names = cut(behind.iter().map(|node| self.called(*node)).collect());
+                let names =
+                    join_truncated(behind.iter().map(|node| self.node_name(*node)).collect());
                 format!(
                     "no recent report from {}. For the cause: baton doctor",
                     names.as_deref().unwrap_or("the servers that are still to be updated")
@@ -311,25 +333,26 @@ impl<'a> RolloutEvaluation<'a> {
         )
     }
 
-    fn complaint(self, node: NodeId) -> String {
-        let complaint = self.evidence.complaint(self.now, self.fleet, self.name, node);
-        let refusal = self.evidence.refusal(self.now, self.fleet, self.name, node);
-        let refusal = refusal.map(|refusal| format!(", and {refusal}")).unwrap_or_default();
+    fn describe_member(self, node: NodeId) -> String {
+        let description =
+            self.reports.describe_unavailability(self.now, self.cluster, self.name, node);
+        let exclusion = self.reports.describe_exclusion(self.now, self.cluster, self.name, node);
+        let exclusion = exclusion.map(|exclusion| format!(", and {exclusion}")).unwrap_or_default();
         let trouble = self
-            .evidence
-            .fresh(self.now, self.fleet, node)
+            .reports
+            .fresh_report(self.now, self.cluster, node)
             .and_then(|it| it.troubles.get(&self.rollout.release));
-        let complaint = complaint
+        let description = description
             + &trouble
-                .map(|it| format!(", and cannot fetch the release ({it})"))
+                .map(|error| format!(", and cannot fetch the release ({error})"))
                 .unwrap_or_default();
-        let complaint = text::shorten(&complaint, COMPLAINT_BYTES_MAX);
-        format!("{} is {complaint}{refusal}", self.called(node))
+        let description = text::shorten(&description, DESCRIPTION_BYTES_MAX);
+        format!("{} is {description}{exclusion}", self.node_name(node))
     }
 }
 
 /// Joins the first few of `named` and the number of the others; `None` if there are none.
-fn cut(mut named: Vec<String>) -> Option<String> {
+fn join_truncated(mut named: Vec<String>) -> Option<String> {
     let more = named.len().saturating_sub(NAMED_MAX);
     named.truncate(NAMED_MAX);
     if more > 0 {

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::coordinator::evidence::Evidence;
-use crate::fleet::Fleet;
-use crate::fleet::cap::Allowance;
-use crate::fleet::group::Group;
-use crate::fleet::permit::PermitKind;
+use crate::cluster::ClusterState;
+use crate::cluster::cap::CapRule;
+use crate::cluster::group::Group;
+use crate::cluster::permit::PermitKind;
+use crate::coordinator::health_reports::HealthReports;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ZoneName};
 use baton_base::time::Instant;
@@ -14,108 +14,117 @@ use baton_base::time::Instant;
 /// Members out of service in all groups that a judgment affects, updated with each grant.
 #[derive(Debug)]
 pub(super) struct DisruptionBudget<'a> {
-    fleet: &'a Fleet,
-    groups: BTreeMap<&'a GroupName, Out<'a>>,
+    cluster: &'a ClusterState,
+    groups: BTreeMap<&'a GroupName, GroupBudget<'a>>,
 }
 
 #[derive(Debug)]
-struct Out<'a> {
+struct GroupBudget<'a> {
     group: &'a Group,
-    allowance: Allowance<'a>,
+    allowance: CapRule<'a>,
     /// U without the holders of a permit for this group, as it is stored in the log.
     unavailable: BTreeSet<NodeId>,
     /// D: members with an open permit.
     disrupted: BTreeSet<NodeId>,
     /// U ∪ D.
-    all: BTreeSet<NodeId>,
+    out_of_service: BTreeSet<NodeId>,
 }
 
 impl<'a> DisruptionBudget<'a> {
     /// Counts the members out of service in `name`. Below the fourth level, a permit also counts in every group that shares a
     /// member with it.
-    pub(super) fn around(
+    pub(super) fn for_group(
         now: Instant,
-        fleet: &'a Fleet,
-        evidence: &Evidence,
+        cluster: &'a ClusterState,
+        reports: &HealthReports,
         name: &GroupName,
     ) -> Self {
-        let own = fleet.groups().get(name);
+        let own = cluster.groups().get(name);
         let shares = |group: &Group| {
             own.is_some_and(|own| group.counted().any(|node| own.members.contains_key(&node)))
         };
-        let touched = fleet.groups().iter().filter(|(it, group)| {
-            *it == name || (fleet.counts_in(Some(name), it) && shares(group))
+        let touched = cluster.groups().iter().filter(|(other_name, group)| {
+            *other_name == name || (cluster.counts_in(Some(name), other_name) && shares(group))
         });
-        let out = touched.map(|(name, group)| (name, Out::of(now, fleet, evidence, name, group)));
-        Self { fleet, groups: out.collect_map() }
+        let budget = touched
+            .map(|(name, group)| (name, GroupBudget::new(now, cluster, reports, name, group)));
+        Self { cluster, groups: budget.collect_map() }
     }
 
     /// Whether the caps of all groups that count `node` allow a permit of `kind` for it.
     pub(super) fn admits(&self, node: NodeId, kind: PermitKind) -> bool {
-        self.holding(node).all(|(_, out)| out.admits(node, kind))
+        self.groups_counting(node).all(|(_, budget)| budget.admits(node, kind))
             && (kind == PermitKind::Repair || self.emptied_zone(node).is_none())
     }
 
     /// Returns the zone that cannot do without `node` now.
     pub(super) fn emptied_zone(&self, node: NodeId) -> Option<&'a ZoneName> {
-        self.holding(node).find_map(|(_, out)| {
-            self.fleet.emptied_zone((out.group, true), (&out.disrupted, &out.unavailable), node)
+        self.groups_counting(node).find_map(|(_, budget)| {
+            self.cluster.emptied_zone(
+                (budget.group, true),
+                (&budget.disrupted, &budget.unavailable),
+                node,
+            )
         })
     }
 
     /// Records that `node` gets a permit.
-    pub(super) fn take(&mut self, node: NodeId) {
-        for out in self.groups.values_mut().filter(|out| out.group.counts(node)) {
-            out.disrupted.insert(node);
-            out.all.insert(node);
+    pub(super) fn record_grant(&mut self, node: NodeId) {
+        for budget in self.groups.values_mut().filter(|budget| budget.group.counts(node)) {
+            budget.disrupted.insert(node);
+            budget.out_of_service.insert(node);
         }
     }
 
     /// Returns U of each group that counts `node`, without those who held a permit for that group before this judgment.
-    pub(super) fn unavailable_beside(
+    pub(super) fn unavailable_by_group(
         &self,
         node: NodeId,
     ) -> impl Iterator<Item = (&'a GroupName, impl Iterator<Item = NodeId>)> {
-        self.holding(node).map(|(name, out)| (name, out.unavailable.iter().copied()))
+        self.groups_counting(node).map(|(name, budget)| (name, budget.unavailable.iter().copied()))
     }
 
     /// Returns the groups in which there is no room for `node`.
-    pub(super) fn full(&self, node: NodeId) -> impl Iterator<Item = &'a GroupName> {
-        let full =
-            self.holding(node).filter(move |(_, out)| !out.admits(node, PermitKind::Restart));
+    pub(super) fn full_groups(&self, node: NodeId) -> impl Iterator<Item = &'a GroupName> {
+        let full = self
+            .groups_counting(node)
+            .filter(move |(_, budget)| !budget.admits(node, PermitKind::Restart));
         full.map(|(name, _)| name)
     }
 
-    fn holding(&self, node: NodeId) -> impl Iterator<Item = (&'a GroupName, &Out<'a>)> {
-        let groups = self.groups.iter().map(|(name, out)| (*name, out));
-        groups.filter(move |(_, out)| out.group.counts(node))
+    fn groups_counting(
+        &self,
+        node: NodeId,
+    ) -> impl Iterator<Item = (&'a GroupName, &GroupBudget<'a>)> {
+        let groups = self.groups.iter().map(|(name, budget)| (*name, budget));
+        groups.filter(move |(_, budget)| budget.group.counts(node))
     }
 }
 
-impl<'a> Out<'a> {
-    fn of(
+impl<'a> GroupBudget<'a> {
+    fn new(
         now: Instant,
-        fleet: &Fleet,
-        evidence: &Evidence,
+        cluster: &ClusterState,
+        reports: &HealthReports,
         name: &GroupName,
         group: &'a Group,
     ) -> Self {
-        let allowance = fleet.allowance(group, true).unwrap_or(Allowance::Cap(0));
-        let unavailable = evidence.unavailable(now, fleet, name, group);
-        let disrupted = fleet.disrupted(name, group);
+        let allowance = cluster.cap_rule(group, true).unwrap_or(CapRule::Cap(0));
+        let unavailable = reports.unavailable(now, cluster, name, group);
+        let disrupted = cluster.disrupted(name, group);
         let all = unavailable.union(&disrupted).copied().collect_set();
         // A permit for another group may close with a proof that says nothing about this one. One for maintenance closes
         // with a proof for all groups.
         let proves = |node: &NodeId| {
-            fleet
+            cluster
                 .permit_in(name, *node)
-                .is_some_and(|it| it.is_for(name) || it.maintenance().is_some())
+                .is_some_and(|permit| permit.is_for_group(name) || permit.maintenance().is_some())
         };
         let unavailable = unavailable.into_iter().filter(|node| !proves(node)).collect_set();
-        Self { group, allowance, unavailable, disrupted, all }
+        Self { group, allowance, unavailable, disrupted, out_of_service: all }
     }
 
     fn admits(&self, node: NodeId, kind: PermitKind) -> bool {
-        self.allowance.admits(kind, (&self.disrupted, &self.all), node)
+        self.allowance.admits(kind, (&self.disrupted, &self.out_of_service), node)
     }
 }

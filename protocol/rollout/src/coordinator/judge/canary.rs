@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::{RolloutEvaluation, RolloutProgress};
-use crate::fleet::command::Decision;
+use crate::cluster::command::Decision;
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
 
@@ -16,34 +16,34 @@ impl RolloutEvaluation<'_> {
         progress: &mut RolloutProgress,
         behind: &BTreeSet<NodeId>,
     ) -> Option<Decision> {
-        if self.wrong_share(behind).is_none() {
+        if self.traffic_share_blocker(behind).is_none() {
             return self.rolling(progress, behind);
         }
         // Time at another share proves nothing about this stage. A failed gate counts at any share.
         progress.stop_soaking();
         match self.failed_gate() {
-            Some(verdict) => Some(self.verdict(verdict)),
-            None => self.with_block(progress, behind, self.decision()),
+            Some(verdict) => Some(self.decision_with(verdict)),
+            None => self.decide_or_block(progress, behind, self.empty_decision()),
         }
     }
 
     /// Returns why the release would not get its share of the users, or does not get it yet.
-    pub(super) fn wrong_share(self, behind: &BTreeSet<NodeId>) -> Option<String> {
-        let Self { now, fleet, evidence, name, group, rollout } = self;
-        let stage = group.stage_on_trial().filter(|_| !behind.is_empty())?;
-        let obstacle = evidence.share_obstacle(now, fleet, name, group);
-        let obstacle = obstacle.or_else(|| evidence.blindness(now, fleet, name, group));
-        if obstacle.is_some() {
-            return obstacle.filter(|_| !mutant::active(Mutant::ShareUnchecked));
+    pub(super) fn traffic_share_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
+        let Self { now, cluster, reports: evidence, name, group, rollout } = self;
+        let stage = group.active_canary_stage().filter(|_| !behind.is_empty())?;
+        let blocker = evidence.traffic_share_blocker(now, cluster, name, group);
+        let blocker = blocker.or_else(|| evidence.read_problem(now, cluster, name, group));
+        if blocker.is_some() {
+            return blocker.filter(|_| !mutant::active(Mutant::ShareUnchecked));
         }
-        let soaks = fleet.is_stage_complete(group) && !rollout.promoted;
+        let soaks = cluster.is_stage_complete(group) && !rollout.promoted;
         if !soaks || mutant::active(Mutant::ShareUnseen) {
             return None;
         }
         // A server in maintenance says nothing about the release.
         let is_canary =
-            |node: &NodeId| !behind.contains(node) && fleet.permit_in(name, *node).is_none();
+            |node: &NodeId| !behind.contains(node) && cluster.permit_in(name, *node).is_none();
         let mut canaries = group.counted().filter(is_canary);
-        canaries.find_map(|node| evidence.other_weight(now, fleet, name, node, stage.weight))
+        canaries.find_map(|node| evidence.weight_mismatch(now, cluster, name, node, stage.weight))
     }
 }

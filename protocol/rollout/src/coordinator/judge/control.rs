@@ -1,12 +1,12 @@
 //! Control server: if a release is suspect and no old server is left, one goes back to be compared (rule Control of `docs/safety.md`).
 
-use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
-use crate::coordinator::errors::history::second;
-use crate::fleet::command::{Decision, Verdict};
-use crate::fleet::control::CONTROLS_MAX;
-use crate::fleet::permit::Permit;
-use crate::fleet::policy::OnFailure;
-use crate::fleet::rollout::HoldReason;
+use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
+use crate::cluster::command::{Decision, RolloutVerdict};
+use crate::cluster::control_server::CONTROLS_MAX;
+use crate::cluster::permit::Permit;
+use crate::cluster::policy::OnFailure;
+use crate::cluster::rollout::HoldReason;
+use crate::coordinator::request_errors::history::second;
 use baton_base::id::NodeId;
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
@@ -23,23 +23,23 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     /// Whether each server has the release, or has its permit.
-    pub(super) fn lacks_old_server(self) -> bool {
-        self.fleet
-            .behind(self.group, self.rollout.release)
+    pub(super) fn has_no_old_server(self) -> bool {
+        self.cluster
+            .pending_members(self.group, self.rollout.release)
             .all(|node| self.permits().any(|permit| permit.node == node))
     }
 
     /// Whether all users are on the release, and baton may take them off it without a proof. A task after the rollout may have
     /// removed what the previous release needs.
-    pub(super) fn must_not_pause(self) -> bool {
+    pub(super) fn may_roll_back_unproven(self) -> bool {
         let is_final = self
             .rollout
             .tasks
             .iter()
             .any(|task| task.title.when == TaskTime::After && task.permit.is_some());
-        self.fleet.level() >= Level::SIXTH
+        self.cluster.level() >= Level::SIXTH
             && self.group.policy.on_failure == OnFailure::Rollback
-            && self.lacks_old_server()
+            && self.has_no_old_server()
             && !is_final
             && !mutant::active(Mutant::NoServerReturns)
     }
@@ -50,29 +50,29 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     /// Returns the decision that sends a server back, if that is due.
-    pub(super) fn return_one(self, progress: &RolloutProgress) -> Option<Decision> {
+    pub(super) fn start_control(self, progress: &RolloutProgress) -> Option<Decision> {
         let is_due = progress.guard.needs_control(self.now)
             && self.rollout.controls < CONTROLS_MAX
             && self.control_permit().is_none()
             && self.can_have_control()
-            && self.must_not_pause();
+            && self.may_roll_back_unproven();
         let previous = self.rollout.previous.filter(|_| is_due)?;
-        if let Some(permit) = self.permits().find(|permit| !self.is_silent(permit.node)) {
-            return Some(self.verdict(Verdict::Compare(permit.node)));
+        if let Some(permit) = self.permits().find(|permit| !self.is_unreachable(permit.node)) {
+            return Some(self.decision_with(RolloutVerdict::Compare(permit.node)));
         }
         // If one server is the cause, it shows that on the previous release.
         let mut members = Vec::from_iter(self.group.counted());
         members.sort_by_cached_key(|node| self.recent_failures(*node));
         members.into_iter().rev().find_map(|node| {
-            let decision = self.grants(&[node].into(), previous, 1);
+            let decision = self.grant_permits(&[node].into(), previous, 1);
             (!decision.grants.is_empty())
-                .then_some(Decision { verdict: Some(Verdict::Compare(node)), ..decision })
+                .then_some(Decision { verdict: Some(RolloutVerdict::Compare(node)), ..decision })
         })
     }
 
     fn recent_failures(self, node: NodeId) -> u64 {
         let (history, from) =
-            (self.evidence.requests(self.name), second(self.now).saturating_sub(RECENT_SECONDS));
+            (self.reports.requests(self.name), second(self.now).saturating_sub(RECENT_SECONDS));
         history
             .into_iter()
             .flat_map(|history| history.seconds((node, self.rollout.release), from))
@@ -81,14 +81,14 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     /// Pauses a rollout whose previous release no longer starts. The servers that still serve must not follow it.
-    pub(super) fn failed_control(self) -> Option<Verdict> {
+    pub(super) fn failed_control(self) -> Option<RolloutVerdict> {
         let permit = self.control_permit()?;
         Some(HoldReason::Other.pause(format!(
             "requests have failed, so {} went back to {} for a comparison, and is not ready there: {}\nDeploy a correction. To go on with {}: baton rollout resume -g {}",
-            self.called(permit.node),
-            self.fleet.version_of(self.rollout.previous?),
-            text::shorten(permit.failure()?, WORDS_BYTES_MAX),
-            self.fleet.version_of(self.rollout.release),
+            self.node_name(permit.node),
+            self.cluster.version_of(self.rollout.previous?),
+            text::shorten(permit.failure()?, SERVICE_OUTPUT_BYTES_MAX),
+            self.cluster.version_of(self.rollout.release),
             self.name
         )))
     }

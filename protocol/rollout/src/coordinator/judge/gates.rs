@@ -2,109 +2,116 @@
 
 use core::time::Duration;
 
-use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
+use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
 use crate::agent::gates::{GateReading, GateResult};
-use crate::fleet::command::Verdict;
-use crate::fleet::rollout::HoldReason;
-use crate::released_text::AWAITS_APPROVAL;
+use crate::cluster::command::RolloutVerdict;
+use crate::cluster::rollout::HoldReason;
+use crate::legacy_text::AWAITS_APPROVAL;
 use baton_base::id::{GateName, NodeName, Round};
 use baton_base::limits::GATE_TIMEOUT_MAX;
 use baton_base::mutant::{self, Mutant};
 use baton_base::text;
 
 /// Time from the end of the soak in which each gate must have a result. Until then, failed queries are repeated.
-const RESULT_WITHIN: Duration = Duration::from_secs(30);
+const GATE_RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Answer of the servers about one gate.
-enum GateAnswer {
+enum GateStatus {
     Passed,
     /// A server still measures it for the first time since the soak.
-    Awaited,
+    Pending,
     /// There is no result, for this reason.
     Missing(String),
 }
 
 impl<'a> RolloutEvaluation<'a> {
     /// Returns the verdict on a stage in which a gate has failed. It does not wait for the end of the soak.
-    pub(super) fn failed_gate(self) -> Option<Verdict> {
-        let failed = self.group.open_gates().iter().find_map(|gate| {
+    pub(super) fn failed_gate(self) -> Option<RolloutVerdict> {
+        let failed = self.group.active_gates().iter().find_map(|gate| {
             self.readings(gate).find_map(|(server, reading)| match &reading.last {
                 Some((_, GateResult::Failed { finding })) => Some((gate, server, finding)),
                 _ => None,
             })
         });
         let (gate, server, finding) = failed?;
-        let finding = text::shorten(finding, WORDS_BYTES_MAX);
+        let finding = text::shorten(finding, SERVICE_OUTPUT_BYTES_MAX);
         let reason = format!("the gate {gate} failed, as {server} has measured: {finding}");
-        Some(match self.turn_back(reason) {
-            Verdict::Pause { reason, hold } => {
-                Verdict::Pause { reason: format!("{reason}\n{}", self.choices()), hold }
-            }
+        Some(match self.roll_back_or_pause(reason) {
+            RolloutVerdict::Pause { reason, hold } => RolloutVerdict::Pause {
+                reason: format!("{reason}\n{}", self.next_commands()),
+                hold,
+            },
             verdict => verdict,
         })
     }
 
     /// Returns the verdict on a stage whose soak is over, once its gates allow one. If they pass, it is `passed`.
-    pub(super) fn gates(self, progress: &mut RolloutProgress, passed: Verdict) -> Option<Verdict> {
-        let next = self.evidence.round().next();
-        let (since, waited) = progress.gates_since(self.now, next, RESULT_WITHIN);
-        let gates = self.group.open_gates();
+    pub(super) fn judge_gates(
+        self,
+        progress: &mut RolloutProgress,
+        passed: RolloutVerdict,
+    ) -> Option<RolloutVerdict> {
+        let next = self.reports.round().next();
+        let (since, waited) = progress.gates_since(self.now, next, GATE_RESULT_TIMEOUT);
+        let gates = self.group.active_gates();
         for gate in gates.iter().filter(|gate| !gate.is_approval()) {
-            match self.gate(gate, since) {
-                GateAnswer::Passed => {}
-                GateAnswer::Missing(reason) if waited >= RESULT_WITHIN => {
-                    return Some(self.without_result(gate, &reason));
+            match self.gate_status(gate, since) {
+                GateStatus::Passed => {}
+                GateStatus::Missing(reason) if waited >= GATE_RESULT_TIMEOUT => {
+                    return Some(self.pause_without_result(gate, &reason));
                 }
-                GateAnswer::Awaited if waited >= GATE_TIMEOUT_MAX => {
+                GateStatus::Pending if waited >= GATE_TIMEOUT_MAX => {
                     return Some(
-                        self.without_result(gate, "a server has measured it for too long"),
+                        self.pause_without_result(gate, "a server has measured it for too long"),
                     );
                 }
-                GateAnswer::Missing(_) | GateAnswer::Awaited => return None,
+                GateStatus::Missing(_) | GateStatus::Pending => return None,
             }
         }
         if gates.iter().any(GateName::is_approval) {
-            let subject = match self.rollout.prepares() {
+            let subject = match self.rollout.is_preparing() {
                 true => "green".to_owned(),
                 false => format!("stage {}", self.rollout.stage + 1),
             };
-            let reason = format!("{subject}{AWAITS_APPROVAL} {}", self.choices());
+            let reason = format!("{subject}{AWAITS_APPROVAL} {}", self.next_commands());
             return Some(HoldReason::Approval.pause(reason));
         }
         Some(passed)
     }
 
-    fn without_result(self, gate: &GateName, why: &str) -> Verdict {
-        let why = text::shorten(why, WORDS_BYTES_MAX);
+    fn pause_without_result(self, gate: &GateName, cause: &str) -> RolloutVerdict {
+        let cause = text::shorten(cause, SERVICE_OUTPUT_BYTES_MAX);
         let reason = format!(
-            "the gate {gate} has no result: {why}\nTo measure it again: baton rollout resume -g {}. {}",
+            "the gate {gate} has no result: {cause}\nTo measure it again: baton rollout resume -g {}. {}",
             self.name,
-            self.choices()
+            self.next_commands()
         );
         HoldReason::Other.pause(reason)
     }
 
     /// Returns the answer about a gate, by results of measurements that began after the round `since`.
-    fn gate(self, gate: &GateName, since: Round) -> GateAnswer {
+    fn gate_status(self, gate: &GateName, since: Round) -> GateStatus {
         if mutant::active(Mutant::GateWithoutResult) {
-            return GateAnswer::Passed;
+            return GateStatus::Passed;
         }
-        if let Some(reason) = self.evidence.unmeasurable(self.now, self.fleet, self.name, gate) {
-            return GateAnswer::Missing(reason);
+        if let Some(reason) =
+            self.reports.unmeasurable_reason(self.now, self.cluster, self.name, gate)
+        {
+            return GateStatus::Missing(reason);
         }
-        let mut state = GateAnswer::Missing("no server has measured it yet".to_owned());
+        let mut state = GateStatus::Missing("no server has measured it yet".to_owned());
         for (server, reading) in self.readings(gate) {
             let is_late = |round: Round| round >= since || mutant::active(Mutant::GateTooEarly);
             let last = reading.last.as_ref().filter(|(round, _)| is_late(*round));
             state = match last.map(|(_, result)| result) {
-                Some(GateResult::Passed { .. }) => return GateAnswer::Passed,
+                Some(GateResult::Passed { .. }) => return GateStatus::Passed,
                 Some(
                     GateResult::Inconclusive { reason } | GateResult::Failed { finding: reason },
                 ) => match state {
-                    GateAnswer::Awaited => state,
-                    _ => GateAnswer::Missing(format!("{reason} (on {server})")),
+                    GateStatus::Pending => state,
+                    _ => GateStatus::Missing(format!("{reason} (on {server})")),
                 },
-                None => GateAnswer::Awaited,
+                None => GateStatus::Pending,
             };
         }
         state
@@ -112,20 +119,20 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Returns the readings of a gate for the current stage.
     fn readings(self, gate: &'a GateName) -> impl Iterator<Item = (&'a NodeName, &'a GateReading)> {
-        let stage = self.fleet.gated_stage(self.group);
-        let readings = self.evidence.gate_readings(self.now, self.fleet, self.name, gate);
+        let stage = self.cluster.gated_stage(self.group);
+        let readings = self.reports.gate_readings(self.now, self.cluster, self.name, gate);
         readings.filter(move |(_, reading)| Some(reading.stage) == stage)
     }
 
     /// Names the commands for a person who must decide about the next stage.
-    fn choices(self) -> String {
-        let go_on = if self.rollout.prepares() {
+    fn next_commands(self) -> String {
+        let action = if self.rollout.is_preparing() {
             "switch all servers to green"
         } else {
             "go on with the next stage"
         };
         format!(
-            "To {go_on}: baton rollout promote -g {name}. To go back: baton rollback -g {name}",
+            "To {action}: baton rollout promote -g {name}. To go back: baton rollback -g {name}",
             name = self.name
         )
     }

@@ -5,8 +5,8 @@
 //!   `pace`: how long the rest will take
 //! * `budget`: whether the caps let one more member go; `blocker`: why a rollout does not move
 //! * `tasks`: which server runs the next task of the release; `assets`: whether all servers have its static files
-//! * `error_guard`: whether the release fails its users; `guard_words`: what it says; `control`: an old server to compare with;
-//!   `shared_failure`, `visit`: whether something else does; `way_back`: the rollback
+//! * `error_guard`: whether the release fails its users; `guard_messages`: what it says; `control`: an old server to compare with;
+//!   `shared_failure`, `visit`: whether something else does; `rollback`: the rollback
 //! * `failure`: whether the release has failed, so that the rollout turns back or pauses; `gates`: whether it may go on to the
 //!   next stage
 
@@ -19,33 +19,33 @@ mod control;
 mod error_guard;
 mod failure;
 mod gates;
-mod guard_words;
+mod guard_messages;
 mod pace;
 mod progress;
+mod rollback;
 mod rolling;
 mod shared_failure;
-mod starts;
+mod start_times;
 mod tasks;
 #[cfg(test)]
 mod tests;
 mod visit;
-mod way_back;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::agent::report::{Condition, Report, ServiceReport};
-use crate::coordinator::evidence::Evidence;
-use crate::coordinator::maintenance::silent_voters;
-use crate::fleet::Fleet;
-use crate::fleet::command::{Decision, Direction, Verdict};
-use crate::fleet::findings::Findings;
-use crate::fleet::group::{Group, Standing};
-use crate::fleet::health::log_of;
-use crate::fleet::permit::{Permit, PermitKind};
-use crate::fleet::policy::Strategy;
-use crate::fleet::rollout::{HoldReason, Rollout, RolloutPhase};
-use crate::fleet::settings::newcomers::Lack;
+use crate::agent::report::{HealthReport, ServiceCondition, ServiceReport};
+use crate::cluster::ClusterState;
+use crate::cluster::command::{Decision, RolloutDirection, RolloutVerdict};
+use crate::cluster::group::{Group, MemberState};
+use crate::cluster::health::log_hint;
+use crate::cluster::observations::RolloutObservations;
+use crate::cluster::permit::{Permit, PermitKind};
+use crate::cluster::policy::RolloutStrategy;
+use crate::cluster::rollout::{HoldReason, Rollout, RolloutPhase};
+use crate::cluster::settings::consistency::Inconsistency;
+use crate::coordinator::health_reports::HealthReports;
+use crate::coordinator::maintenance::unreachable_voters;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, ReleaseId};
 use baton_base::level::Level;
@@ -54,12 +54,12 @@ use baton_base::time::Instant;
 use baton_spec::task::TaskTime;
 
 use budget::DisruptionBudget;
-use progress::Mark;
+use progress::ProgressSnapshot;
 pub use progress::RolloutProgress;
-use starts::Start;
+use start_times::StartState;
 
 /// Maximum bytes of a service's own output in a reason, which also contains other text.
-const WORDS_BYTES_MAX: usize = REASON_BYTES_MAX - 500;
+const SERVICE_OUTPUT_BYTES_MAX: usize = REASON_BYTES_MAX - 500;
 
 /// Inputs of one judgment.
 #[derive(Clone, Copy, Debug)]
@@ -67,9 +67,9 @@ pub struct RolloutEvaluation<'a> {
     /// Current time.
     pub now: Instant,
     /// Replicated state.
-    pub fleet: &'a Fleet,
+    pub cluster: &'a ClusterState,
     /// Reports of the members.
-    pub evidence: &'a Evidence,
+    pub reports: &'a HealthReports,
     /// Name of the group.
     pub name: &'a GroupName,
     /// Group whose rollout is judged.
@@ -82,76 +82,102 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns the decision that is due now, if any.
     pub fn judge(self, progress: &mut RolloutProgress) -> Option<Decision> {
         let mut decision = self.decide(progress)?;
-        if let Some(Verdict::Block { hold, .. } | Verdict::Pause { hold, .. }) =
+        if let Some(RolloutVerdict::Block { hold, .. } | RolloutVerdict::Pause { hold, .. }) =
             &mut decision.verdict
         {
-            hold.take_if(|_| self.fleet.level() < Level::SIXTH);
+            hold.take_if(|_| self.cluster.level() < Level::SIXTH);
         }
         Some(decision)
     }
 
     fn decide(self, progress: &mut RolloutProgress) -> Option<Decision> {
         progress.start(self.now, self.rollout);
-        progress.pace.follow(self.now, &self.permits().map(|permit| permit.id).collect_set());
+        progress.pace.update(self.now, &self.permits().map(|permit| permit.id).collect_set());
         if !self.rollout.may_start() {
-            return self.after_recovery().or_else(|| self.during_approval(progress));
+            return self.resume_after_recovery().or_else(|| self.judge_during_approval(progress));
         }
         if self.is_interrupted() {
-            return self.sit_out(progress);
+            return self.wait_out_shared_failure(progress);
         }
         self.compare_requests(progress);
-        let decision =
-            if self.rollout.is_back() { self.back(progress) } else { self.forward(progress) }?;
-        Some(Decision { findings: self.findings(progress, decision.verdict.as_ref()), ..decision })
+        let decision = if self.rollout.is_rolling_back() {
+            self.judge_rollback(progress)
+        } else {
+            self.judge_forward(progress)
+        }?;
+        Some(Decision {
+            findings: self.diagnostics(progress, decision.verdict.as_ref()),
+            ..decision
+        })
     }
 
     /// Judges a release whose next stage awaits an approval. That can take a night, in which the release has users.
-    fn during_approval(self, progress: &mut RolloutProgress) -> Option<Decision> {
-        let is_shared = self.evidence.outage(self.name).is_some_and(|it| it.is_recent(self.now));
-        if !self.rollout.awaits_approval() || is_shared || self.fleet.level() < Level::FOURTH {
+    fn judge_during_approval(self, progress: &mut RolloutProgress) -> Option<Decision> {
+        let is_shared = self.reports.outage(self.name).is_some_and(|it| it.is_recent(self.now));
+        if !self.rollout.awaits_approval() || is_shared || self.cluster.level() < Level::FOURTH {
             return None;
         }
         self.compare_requests(progress);
-        let verdict = self.suffering(progress).or_else(|| self.too_many_errors(progress))?;
-        let decision = self.condemn(progress, verdict)?;
-        Some(Decision { findings: self.findings(progress, decision.verdict.as_ref()), ..decision })
+        let verdict =
+            self.persistent_failure_verdict(progress).or_else(|| self.too_many_errors(progress))?;
+        let decision = self.decide_against_release(progress, verdict)?;
+        Some(Decision {
+            findings: self.diagnostics(progress, decision.verdict.as_ref()),
+            ..decision
+        })
     }
 
     /// Returns the decision against a release, unless its failure may be about to turn out as shared.
-    fn condemn(self, progress: &mut RolloutProgress, verdict: Verdict) -> Option<Decision> {
-        (!self.is_failure_spreading() || progress.has_hesitated(self.now))
-            .then(|| self.verdict(verdict))
+    fn decide_against_release(
+        self,
+        progress: &mut RolloutProgress,
+        verdict: RolloutVerdict,
+    ) -> Option<Decision> {
+        (!self.is_failure_spreading() || progress.has_deferred_long_enough(self.now))
+            .then(|| self.decision_with(verdict))
     }
 
     /// Returns the findings that go into the log with a decision.
-    fn findings(self, progress: &RolloutProgress, verdict: Option<&Verdict>) -> Findings {
-        if self.fleet.level() < Level::FOURTH {
-            return Findings::default();
+    fn diagnostics(
+        self,
+        progress: &RolloutProgress,
+        verdict: Option<&RolloutVerdict>,
+    ) -> RolloutObservations {
+        if self.cluster.level() < Level::FOURTH {
+            return RolloutObservations::default();
         }
-        let ends = matches!(verdict, Some(Verdict::Done | Verdict::RolledBack));
-        let behind = self.rollout.target().filter(|_| ends).map(|it| {
-            self.fleet.behind(self.group, it).chain(self.absent_without(it)).collect_set()
+        let ends = matches!(verdict, Some(RolloutVerdict::Done | RolloutVerdict::RolledBack));
+        let behind = self.rollout.target().filter(|_| ends).map(|target| {
+            self.cluster
+                .pending_members(self.group, target)
+                .chain(self.absent_without(target))
+                .collect_set()
         });
-        Findings {
+        RolloutObservations {
             // A comparison is no verdict yet.
-            errors: progress.guard.record.filter(|_| !matches!(verdict, Some(Verdict::Compare(_)))),
+            errors: progress
+                .guard
+                .record
+                .filter(|_| !matches!(verdict, Some(RolloutVerdict::Compare(_)))),
             front_page: self
-                .evidence
-                .site_trial(self.name)
+                .reports
+                .site_check(self.name)
                 .and_then(|trial| trial.results.front_page())
                 .or(self.rollout.findings.front_page),
-            coverage: (verdict == Some(&Verdict::Done)).then(|| self.coverage(progress)).flatten(),
-            has_failed: matches!(verdict, Some(Verdict::Pause { hold, .. }) if *hold != Some(HoldReason::Approval))
-                || self.shares_page(),
+            coverage: (verdict == Some(&RolloutVerdict::Done))
+                .then(|| self.coverage(progress))
+                .flatten(),
+            has_failed: matches!(verdict, Some(RolloutVerdict::Pause { hold, .. }) if *hold != Some(HoldReason::Approval))
+                || self.has_shared_page_failure(),
             left_behind: behind.unwrap_or_default(),
-            switches_files: verdict == Some(&Verdict::Done)
-                && (self.keeps_files() || self.all_switch_to(self.rollout.release)),
+            switches_files: verdict == Some(&RolloutVerdict::Done)
+                && (self.redeploys_current_files() || self.all_switch_to(self.rollout.release)),
             uncounted: self
-                .evidence
-                .uncounted(self.now, self.fleet, (self.name, self.group))
-                .filter(|_| self.fleet.level() >= Level::FIFTH),
-            redirects_are_meant: self.redirects_are_meant(),
-            site: self.evidence.site(self.name, self.group),
+                .reports
+                .uncounted_reason(self.now, self.cluster, (self.name, self.group))
+                .filter(|_| self.cluster.level() >= Level::FIFTH),
+            redirects_are_meant: self.redirects_are_intended(),
+            site: self.reports.site(self.name, self.group),
         }
     }
 
@@ -162,7 +188,7 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     /// Whether the rollout has the files that are in service already. It can then end before any server has heard of it.
-    fn keeps_files(self) -> bool {
+    fn redeploys_current_files(self) -> bool {
         self.group.switches_files && self.group.stable == Some(self.rollout.release)
     }
 
@@ -173,17 +199,18 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     /// Whether the reports cannot tell if the release is one of files: a new leader has none yet, or a server has arrived since its last.
-    fn lacks_last_reports(self) -> bool {
+    fn is_missing_final_reports(self) -> bool {
         let release = Some(self.rollout.release);
         let mut services = self.group.counted().filter_map(|node| self.service(node)).peekable();
         services.peek().is_none() && self.group.counted().next().is_some()
-            || services.any(|it| it.release != release && it.files.switches_to != release)
+            || services
+                .any(|service| service.release != release && service.files.switches_to != release)
     }
 
     /// Names the place that tells why the release fails.
-    fn log(self) -> String {
+    fn log_hint(self) -> String {
         let mut services = self.group.present().filter_map(|node| self.service(node));
-        log_of(self.name, services.any(|it| it.files.has_no_process))
+        log_hint(self.name, services.any(|it| it.files.has_no_process))
     }
 
     /// Returns the rest of the present soak, if the rollout soaks.
@@ -200,158 +227,171 @@ impl<'a> RolloutEvaluation<'a> {
         if !self.rollout.may_start() || self.is_blocked() || is_stalled {
             return None;
         }
-        let behind = self.awaited(self.rollout.target()?).into_iter();
+        let behind = self.awaited_members(self.rollout.target()?).into_iter();
         let behind = behind.filter(|node| !self.group.is_prepared(*node)).count();
-        let servers = progress.pace.time_for(
+        let servers = progress.pace.estimate(
             self.now,
             behind,
-            self.fleet.allowance(self.group, true).ok()?.limit(),
+            self.cluster.cap_rule(self.group, true).ok()?.limit(),
         )?;
         let policy = &self.group.policy;
         let soaks = policy.stages.len().saturating_sub(self.rollout.stage + 1);
-        let soaks = if self.rollout.is_back() { 0 } else { u32::try_from(soaks).ok()? };
+        let soaks = if self.rollout.is_rolling_back() { 0 } else { u32::try_from(soaks).ok()? };
         let soaked = progress.soaks_since(self.rollout.stage).map(|since| self.now.since(since));
         let soaked = soaked.unwrap_or_default().min(policy.soak);
         Some(servers.saturating_add(policy.soak.saturating_mul(soaks).saturating_sub(soaked)))
     }
 
-    fn forward(self, progress: &mut RolloutProgress) -> Option<Decision> {
+    fn judge_forward(self, progress: &mut RolloutProgress) -> Option<Decision> {
         progress
             .starts
-            .follow(self.now, self.permits().map(|permit| permit.node), |it| self.start(it));
-        if let Some(verdict) = self.shared_page() {
-            return Some(self.verdict(verdict));
+            .update(self.now, self.permits().map(|permit| permit.node), |it| self.start_state(it));
+        if let Some(verdict) = self.shared_page_verdict() {
+            return Some(self.decision_with(verdict));
         }
-        if self.shares_page() {
-            progress.go_on_waiting(self.now);
+        if self.has_shared_page_failure() {
+            progress.reset_progress_timer(self.now);
             return None;
         }
         if let Some(verdict) = self
             .failed_control()
-            .or_else(|| self.failure(progress))
+            .or_else(|| self.failure_verdict(progress))
             .or_else(|| self.too_many_errors(progress))
         {
-            return self.condemn(progress, verdict);
+            return self.decide_against_release(progress, verdict);
         }
-        if progress.guard.holds() && !self.rollout.promoted {
-            progress.go_on_waiting(self.now);
-            return self.return_one(progress);
+        if progress.guard.holds_rollout() && !self.rollout.promoted {
+            progress.reset_progress_timer(self.now);
+            return self.start_control(progress);
         }
         let target = self.rollout.release;
-        let behind = self.awaited(target);
-        let found = self.found(&behind, target);
+        let behind = self.awaited_members(target);
+        let found = self.already_on_target(&behind, target);
         if !found.is_empty() && !self.awaits_task(TaskTime::Before) {
-            return Some(Decision { found_on_target: found, ..self.decision() });
+            return Some(Decision { found_on_target: found, ..self.empty_decision() });
         }
         // A rollout stays blue-green or not, whatever becomes of the policy.
         match self.group.policy.strategy {
             _ if self.rollout.switch.is_some() => self.blue_green(progress, &behind),
-            Strategy::Rolling | Strategy::BlueGreen => self.rolling(progress, &behind),
-            Strategy::Canary => self.canary(progress, &behind),
+            RolloutStrategy::Rolling | RolloutStrategy::BlueGreen => {
+                self.rolling(progress, &behind)
+            }
+            RolloutStrategy::Canary => self.canary(progress, &behind),
         }
     }
 
     /// Returns the progress of `node` with the release. Nothing starts there before its permit has begun.
     ///
     /// A server that a person has removed says nothing more about the release. Only its permit still counts.
-    fn start(self, node: NodeId) -> Start {
-        if self.fleet.removed().contains_key(&node) || self.group.is_absent(node) {
-            return Start::Left;
+    fn start_state(self, node: NodeId) -> StartState {
+        if self.cluster.removed().contains_key(&node) || self.group.is_absent(node) {
+            return StartState::Left;
         }
         let release = self.rollout.release;
         let Some(permit) = self.permits().find(|permit| permit.node == node) else {
             let member = self.group.members.get(&node);
-            let arrived = member.is_some_and(|it| it.prepared || it.running == Some(release));
-            return if arrived { Start::Ready } else { Start::Left };
+            let arrived =
+                member.is_some_and(|state| state.prepared || state.running == Some(release));
+            return if arrived { StartState::Ready } else { StartState::Left };
         };
         let service = self.service(node);
         match service.filter(|_| permit.has_begun()).and_then(|it| it.condition_on(release)) {
-            None => Start::Unknown,
+            None => StartState::Unknown,
             // The release is not to blame if the balancer does not send, for example because a person has taken it out.
-            Some(Condition::Available | Condition::Settling | Condition::AwaitsBalancer) => {
-                Start::Ready
-            }
+            Some(
+                ServiceCondition::Available
+                | ServiceCondition::Settling
+                | ServiceCondition::AwaitsBalancer,
+            ) => StartState::Ready,
             Some(_)
-                if service.is_some_and(|it| it.spare.is_some() && it.release == Some(release)) =>
+                if service.is_some_and(|report| {
+                    report.spare.is_some() && report.release == Some(release)
+                }) =>
             {
-                Start::Ready
+                StartState::Ready
             }
-            Some(_) => Start::Starting,
+            Some(_) => StartState::Starting,
         }
     }
 
-    fn newcomers(self) -> impl Iterator<Item = NodeId> + 'a {
-        let new = self.group.members.iter().filter(|(_, it)| it.standing == Standing::New);
+    fn new_members(self) -> impl Iterator<Item = NodeId> + 'a {
+        let new = self.group.members.iter().filter(|(_, it)| it.standing == MemberState::New);
         new.map(|(node, _)| *node).filter(move |node| {
-            let may_start =
-                self.fleet.lack(self.group, *node).is_none_or(|lack| lack == Lack::Comparison);
+            let may_start = self
+                .cluster
+                .inconsistency(self.group, *node)
+                .is_none_or(|lack| lack == Inconsistency::Comparison);
             may_start
-                && !self.fleet.is_shut_out(self.name, *node)
-                && !self.fleet.is_left_out(self.name, *node)
+                && !self.cluster.is_denied_secrets(self.name, *node)
+                && !self.cluster.is_new_without_secrets(self.name, *node)
         })
     }
 
     /// Whether new members are still working on their first proof. One that has never reported is not waited for.
-    fn awaits_newcomers(self, progress: &mut RolloutProgress) -> bool {
-        let early = progress.is_early(self.now);
-        let mut gone = self.gone();
-        if self.fleet.level() >= Level::FOURTH && self.newcomers().next().is_some() {
-            gone.extend(self.evidence.missing(self.now, self.fleet, (self.name, self.group)));
+    fn awaits_new_members(self, progress: &mut RolloutProgress) -> bool {
+        let early = progress.awaits_first_reports(self.now);
+        let mut gone = self.gone_members();
+        if self.cluster.level() >= Level::FOURTH && self.new_members().next().is_some() {
+            gone.extend(self.reports.absence_candidates(
+                self.now,
+                self.cluster,
+                (self.name, self.group),
+            ));
         }
-        self.newcomers()
+        self.new_members()
             .filter(|node| !gone.contains(node))
-            .any(|node| early || self.evidence.last_report(node).is_some())
+            .any(|node| early || self.reports.last_report(node).is_some())
     }
 
     /// Advances the stage once all that has arrived has served for the soak time without a break, and the gates have passed.
     fn soak(self, progress: &mut RolloutProgress, behind: &BTreeSet<NodeId>) -> Option<Decision> {
         if let Some(verdict) = self.failed_gate() {
-            return Some(self.verdict(verdict));
+            return Some(self.decision_with(verdict));
         }
         // A server in maintenance says nothing about the release.
         let arrived = self.group.counted().filter(|node| !behind.contains(node));
-        let arrived = arrived.filter(|node| self.fleet.permit_in(self.name, *node).is_none());
+        let arrived = arrived.filter(|node| self.cluster.permit_in(self.name, *node).is_none());
         let release = self.rollout.release;
-        let serves = |node| self.evidence.serves(self.now, self.fleet, self.name, node, release);
+        let serves = |node| self.reports.serves(self.now, self.cluster, self.name, node, release);
         let mut arrived = arrived.peekable();
         if arrived.peek().is_none() || !arrived.all(serves) {
             progress.stop_soaking();
-            return self.with_block(progress, behind, self.decision());
+            return self.decide_or_block(progress, behind, self.empty_decision());
         }
-        self.after_soak(progress, Verdict::Advance)
+        self.after_soak(progress, RolloutVerdict::Advance)
     }
 
     /// Returns the verdict `next` once the soak is over and the gates have passed, or a person has ordered it.
-    fn after_soak(self, progress: &mut RolloutProgress, next: Verdict) -> Option<Decision> {
+    fn after_soak(self, progress: &mut RolloutProgress, next: RolloutVerdict) -> Option<Decision> {
         if self.is_blocked() {
-            return Some(self.verdict(Verdict::Unblock));
+            return Some(self.decision_with(RolloutVerdict::Unblock));
         }
         if self.rollout.promoted || self.rollout.approved {
-            return Some(self.verdict(next));
+            return Some(self.decision_with(next));
         }
-        let is_over = progress.soaked(self.now, self.rollout.stage, self.group.policy.soak);
-        let verdict = if is_over { self.gates(progress, next) } else { None };
-        verdict.map(|verdict| self.verdict(verdict))
+        let is_over = progress.has_soaked(self.now, self.rollout.stage, self.group.policy.soak);
+        let verdict = if is_over { self.judge_gates(progress, next) } else { None };
+        verdict.map(|verdict| self.decision_with(verdict))
     }
 
     /// Watches a rollout whose servers have all arrived, runs its last tasks, and then completes it. The tasks come after the
     /// watch, as they may remove what the previous release needs.
     fn finish(self, progress: &mut RolloutProgress) -> Option<Decision> {
-        if self.out_of_reach().is_some() {
-            return self.with_block(progress, &BTreeSet::new(), self.decision());
+        if self.connection_blocker().is_some() {
+            return self.decide_or_block(progress, &BTreeSet::new(), self.empty_decision());
         }
         progress.arrived_at.get_or_insert(self.now);
         if self.watch_left(progress).is_some()
             || self.awaits_real_site()
             || self.is_relapsing()
-            || self.lacks_last_reports() && progress.awaits_last_reports(self.now)
+            || self.is_missing_final_reports() && progress.awaits_final_reports(self.now)
         {
-            progress.go_on_waiting(self.now);
-            return self.is_blocked().then(|| self.verdict(Verdict::Unblock));
+            progress.reset_progress_timer(self.now);
+            return self.is_blocked().then(|| self.decision_with(RolloutVerdict::Unblock));
         }
         match self.awaits_task(TaskTime::After) {
-            true => self.with_block(progress, &BTreeSet::new(), self.run_task()),
-            false => Some(self.verdict(Verdict::Done)),
+            true => self.decide_or_block(progress, &BTreeSet::new(), self.run_task()),
+            false => Some(self.decision_with(RolloutVerdict::Done)),
         }
     }
 
@@ -361,46 +401,52 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Returns members that run the target although the log does not know it yet, such as one that an operator brought
     /// back.
-    fn found(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> BTreeSet<NodeId> {
-        if self.rollout.renews() {
+    fn already_on_target(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> BTreeSet<NodeId> {
+        if self.rollout.restarts_all() {
             return BTreeSet::new(); // they ran it before, too
         }
         let holders = self.holders();
         let serves = |node: &&NodeId| {
-            let settings = self.fleet.wanted_settings(self.name, **node).of(target);
+            let settings = self.cluster.desired_settings(self.name, **node).for_release(target);
             !holders.contains(node)
                 && self.service(**node).is_some_and(|it| it.settings.revision == settings)
-                && self.evidence.serves(self.now, self.fleet, self.name, **node, target)
+                && self.reports.serves(self.now, self.cluster, self.name, **node, target)
         };
         behind.iter().filter(serves).copied().collect_set()
     }
 
-    /// Grants permits to as many of `behind` as the caps and `wanted` allow. Those that serve nobody or are unavailable
+    /// Grants permits to as many of `behind` as the caps and `count_max` allow. Those that serve nobody or are unavailable
     /// go first, as repairing them takes nothing away.
-    fn grants(self, behind: &BTreeSet<NodeId>, target: ReleaseId, wanted: usize) -> Decision {
-        let mut decision = self.decision();
+    fn grant_permits(
+        self,
+        behind: &BTreeSet<NodeId>,
+        target: ReleaseId,
+        count_max: usize,
+    ) -> Decision {
+        let mut decision = self.empty_decision();
         if self.awaited_upgrade().is_some() {
             return decision;
         }
-        let wanted = wanted.min(self.repairs_max(target));
-        let mut budget = DisruptionBudget::around(self.now, self.fleet, self.evidence, self.name);
+        let count_max = count_max.min(self.repairs_max(target));
+        let mut budget =
+            DisruptionBudget::for_group(self.now, self.cluster, self.reports, self.name);
         let candidates = self.candidates(behind, target);
         let Some((first, _)) = candidates.first() else { return decision };
-        let in_turn = self.fleet.in_turn(self.group, behind, &self.holders(), *first);
+        let eligible = self.cluster.next_in_zone_order(self.group, behind, &self.holders(), *first);
         for (node, kind) in candidates {
-            if decision.grants.len() >= wanted {
+            if decision.grants.len() >= count_max {
                 break;
             }
-            let has_users = !self.evidence.serves_nobody(self.now, self.fleet, self.name, node);
-            if has_users && !in_turn.contains(&node) || !budget.admits(node, kind) {
+            let has_traffic = !self.reports.serves_nobody(self.now, self.cluster, self.name, node);
+            if has_traffic && !eligible.contains(&node) || !budget.admits(node, kind) {
                 continue;
             }
             if kind == PermitKind::Restart {
-                let unavailable = budget.unavailable_beside(node);
+                let unavailable = budget.unavailable_by_group(node);
                 let owned = unavailable.map(|(name, nodes)| (name.clone(), nodes.collect_set()));
                 decision.unavailable.extend(owned);
             }
-            budget.take(node);
+            budget.record_grant(node);
             decision.grants.insert(node, kind);
         }
         decision
@@ -409,13 +455,15 @@ impl<'a> RolloutEvaluation<'a> {
     /// Returns a server whose upgrade of baton must end first. The way back to an earlier release waits for none, because users
     /// may suffer meanwhile, and an interrupted upgrade lasts until a person ends it. The upgrade still counts under the cap.
     fn awaited_upgrade(self) -> Option<NodeId> {
-        let returns = self.group.direction_to(self.rollout.release) == Direction::Back;
-        self.fleet.upgrading(self.group).filter(|_| !returns && !self.rollout.is_back())
+        let is_rollback = self.group.direction_to(self.rollout.release) == RolloutDirection::Back;
+        self.cluster
+            .upgrading_server(self.group)
+            .filter(|_| !is_rollback && !self.rollout.is_rolling_back())
     }
 
     /// Returns the nodes that hold a permit that counts in this group.
     fn holders(self) -> BTreeSet<NodeId> {
-        self.fleet.permits_in(self.name).map(|permit| permit.node).collect_set()
+        self.cluster.permits_in(self.name).map(|permit| permit.node).collect_set()
     }
 
     /// Returns members of `behind` that could go now, the most urgent first. A server that a balancer could not follow is
@@ -423,88 +471,92 @@ impl<'a> RolloutEvaluation<'a> {
     fn candidates(self, behind: &BTreeSet<NodeId>, target: ReleaseId) -> Vec<(NodeId, PermitKind)> {
         let holders = self.holders();
         let ready = behind.iter().copied().filter(|node| !holders.contains(node)).filter(|node| {
-            let report = self.evidence.fresh(self.now, self.fleet, *node);
-            let is_off = |it: &ServiceReport| matches!(it.condition, Condition::SwitchedOff { .. });
-            let may_move = |report: &Report| {
+            let report = self.reports.fresh_report(self.now, self.cluster, *node);
+            let is_off = |service: &ServiceReport| {
+                matches!(service.condition, ServiceCondition::SwitchedOff { .. })
+            };
+            let may_move = |report: &HealthReport| {
                 report.staged.contains(&target)
                     && !report.services.get(self.name).is_some_and(is_off)
             };
             report.is_some_and(may_move)
-                && !self.evidence.is_double(self.now, *node)
-                && self.evidence.balancer_obstacle(self.now, self.fleet, self.name, *node).is_none()
+                && !self.reports.is_duplicated(self.now, *node)
+                && self.reports.balancer_blocker(self.now, self.cluster, self.name, *node).is_none()
         });
         // The first server goes alone, and its permit closes only once the balancer sends to it.
-        let is_held_out =
-            |node: &NodeId| self.evidence.is_held_out(self.now, self.fleet, self.name, *node);
-        let needs_another = self.group.awaits_first_proof() && !behind.iter().all(is_held_out);
-        let ready = ready.filter(|node| !(needs_another && is_held_out(node)));
-        let (mut idle, mut kept, mut ill, mut well) =
+        let is_disabled = |node: &NodeId| {
+            self.reports.is_disabled_in_balancer(self.now, self.cluster, self.name, *node)
+        };
+        let needs_another = self.group.awaits_first_proof() && !behind.iter().all(is_disabled);
+        let ready = ready.filter(|node| !(needs_another && is_disabled(node)));
+        let (mut idle, mut kept_in_balancer, mut unhealthy, mut healthy) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for node in ready {
-            let switches = self.evidence.switches_to(self.now, self.fleet, self.name, node, target);
+            let switches =
+                self.reports.switches_to(self.now, self.cluster, self.name, node, target);
             let kind = if switches { PermitKind::Repair } else { PermitKind::Restart };
-            if self.evidence.serves_nobody(self.now, self.fleet, self.name, node) {
+            if self.reports.serves_nobody(self.now, self.cluster, self.name, node) {
                 idle.push((node, PermitKind::Repair));
-            } else if self.evidence.is_repairable(self.now, self.fleet, self.name, node) {
-                kept.push((node, PermitKind::Repair));
-            } else if self.evidence.is_available(self.now, self.fleet, self.name, node) {
-                well.push((node, kind));
+            } else if self.reports.is_repairable(self.now, self.cluster, self.name, node) {
+                kept_in_balancer.push((node, PermitKind::Repair));
+            } else if self.reports.is_available(self.now, self.cluster, self.name, node) {
+                healthy.push((node, kind));
             } else {
-                ill.push((node, kind));
+                unhealthy.push((node, kind));
             }
         }
         // Canaries of an aborted rollout are replaced first. Otherwise no server might be left on the stable release.
         if let Some(stage) = self.group.canary_stage() {
             let running = |node: &NodeId| self.group.members.get(node).and_then(|it| it.running);
-            well.sort_by_key(|(node, _)| running(node) == Some(stage.stable));
+            healthy.sort_by_key(|(node, _)| running(node) == Some(stage.stable));
         }
-        [idle, kept, ill, well].concat()
+        [idle, kept_in_balancer, unhealthy, healthy].concat()
     }
 
     /// Blocks a rollout in which nothing moves, and unblocks it when that is over.
-    fn with_block(
+    fn decide_or_block(
         self,
         progress: &mut RolloutProgress,
         behind: &BTreeSet<NodeId>,
         grants: Decision,
     ) -> Option<Decision> {
         let newest = self.permits().map(|permit| permit.id).max();
-        let fetched = if newest.is_none() { self.fetched(behind) } else { 0 };
-        let mark = Mark {
+        let fetched = if newest.is_none() { self.fetch_progress(behind) } else { 0 };
+        let snapshot = ProgressSnapshot {
             stage: self.rollout.stage,
             switch: self.rollout.switch,
             newest,
             behind: behind.len(),
             fetched,
         };
-        let moved = progress.moved(self.now, mark);
+        let moved = progress.record_progress(self.now, snapshot);
         if !grants.grants.is_empty() || grants.task.is_some() {
-            let verdict = self.is_blocked().then_some(Verdict::Unblock);
+            let verdict = self.is_blocked().then_some(RolloutVerdict::Unblock);
             return Some(Decision { verdict, ..grants });
         }
         if moved {
-            return self.is_blocked().then(|| self.verdict(Verdict::Unblock));
+            return self.is_blocked().then(|| self.decision_with(RolloutVerdict::Unblock));
         }
         let target = self.rollout.target();
-        if target.is_some_and(|it| self.busy_disks(behind, it).next().is_some()) {
-            progress.disk_works(self.now);
+        if target.is_some_and(|release| self.busy_disks(behind, release).next().is_some()) {
+            progress.record_disk_work(self.now);
         }
         // A balancer needs a moment to follow a holder that has just got ready.
         if !self.is_blocked() && self.is_holder_moving() {
-            progress.go_on_waiting(self.now);
+            progress.reset_progress_timer(self.now);
         }
         if !progress.is_stuck(self.now) {
             return None;
         }
         let target = target?;
         let Some(reason) = self.blocker(behind, target) else {
-            progress.go_on_waiting(self.now);
-            return self.is_blocked().then(|| self.verdict(Verdict::Unblock));
+            progress.reset_progress_timer(self.now);
+            return self.is_blocked().then(|| self.decision_with(RolloutVerdict::Unblock));
         };
         match &self.rollout.phase {
-            RolloutPhase::Blocked { reason: said, .. } if *said == reason => None,
-            _ if progress.may_tell(self.now, self.is_blocked()) => {
-                Some(self.verdict(HoldReason::Other.block(reason)))
+            RolloutPhase::Blocked { reason: reported, .. } if *reported == reason => None,
+            _ if progress.may_report_blocker(self.now, self.is_blocked()) => {
+                Some(self.decision_with(HoldReason::Other.block(reason)))
             }
             _ => None,
         }
@@ -512,11 +564,12 @@ impl<'a> RolloutEvaluation<'a> {
 
     /// Returns how much of the target `behind` and the new members have, in thousandths of one server's copy. A server that is there twice
     /// is left out: its two copies answer in turns, which would look like progress forever.
-    fn fetched(self, behind: &BTreeSet<NodeId>) -> u64 {
+    fn fetch_progress(self, behind: &BTreeSet<NodeId>) -> u64 {
         let Some(target) = self.rollout.target() else { return 0 };
-        let awaited = behind.iter().copied().chain(self.newcomers()).collect_set();
-        let once = awaited.into_iter().filter(|node| !self.evidence.is_double(self.now, *node));
-        let reports = self.evidence.fresh_of(self.now, self.fleet, once);
+        let awaited = behind.iter().copied().chain(self.new_members()).collect_set();
+        let unique =
+            awaited.into_iter().filter(|node| !self.reports.is_duplicated(self.now, *node));
+        let reports = self.reports.fresh_reports(self.now, self.cluster, unique);
         let shares = reports.filter_map(|(_, report)| match report? {
             report if report.staged.contains(&target) => Some(1_000),
             report => report.fetching.get(&target).copied().map(u64::from),
@@ -525,47 +578,52 @@ impl<'a> RolloutEvaluation<'a> {
     }
 
     fn service(self, node: NodeId) -> Option<&'a ServiceReport> {
-        self.evidence.service(self.now, self.fleet, self.name, node)
+        self.reports.service(self.now, self.cluster, self.name, node)
     }
 
-    fn is_silent(self, node: NodeId) -> bool {
-        self.evidence.fresh(self.now, self.fleet, node).is_none()
+    fn is_unreachable(self, node: NodeId) -> bool {
+        self.reports.fresh_report(self.now, self.cluster, node).is_none()
     }
 
-    fn called(self, node: NodeId) -> String {
-        self.fleet.called(node)
+    fn node_name(self, node: NodeId) -> String {
+        self.cluster.node_name(node)
     }
 
     fn permits(self) -> impl Iterator<Item = &'a Permit> {
-        self.fleet.awaited_permits(self.group, self.rollout.id)
+        self.cluster.awaited_permits(self.group, self.rollout.id)
     }
 
-    fn verdict(self, verdict: Verdict) -> Decision {
-        Decision { verdict: Some(verdict), ..self.decision() }
+    fn decision_with(self, verdict: RolloutVerdict) -> Decision {
+        Decision { verdict: Some(verdict), ..self.empty_decision() }
     }
 
     /// Returns an empty decision.
-    fn decision(self) -> Decision {
+    fn empty_decision(self) -> Decision {
         Decision {
             rollout: self.rollout.id,
             expected: self.group.generation,
             verdict: None,
-            judged_at: self.fleet.applied(),
+            judged_at: self.cluster.applied(),
             unavailable: BTreeMap::new(),
             found_on_target: BTreeSet::new(),
             grants: BTreeMap::new(),
             task: None,
-            findings: Findings::default(),
+            findings: RolloutObservations::default(),
         }
     }
 }
 
 /// Whether the evidence still allows a granted permit to begin. For a repair, the service must still serve nobody, or only switch files.
 /// Otherwise all that is unavailable by now must be within the cap, and for maintenance also within that of the voters.
-pub fn evidence_allows(now: Instant, fleet: &Fleet, evidence: &Evidence, permit: &Permit) -> bool {
+pub fn reports_allow_begin(
+    now: Instant,
+    cluster: &ClusterState,
+    reports: &HealthReports,
+    permit: &Permit,
+) -> bool {
     if let Some(step) = permit.step().filter(|step| step.kind == PermitKind::Repair) {
-        return evidence.is_repairable(now, fleet, &step.group, permit.node)
-            || evidence.switches_to(now, fleet, &step.group, permit.node, step.release);
+        return reports.is_repairable(now, cluster, &step.group, permit.node)
+            || reports.switches_to(now, cluster, &step.group, permit.node, step.release);
     }
     if permit.task().is_some() {
         return true; // the service goes on
@@ -577,21 +635,21 @@ pub fn evidence_allows(now: Instant, fleet: &Fleet, evidence: &Evidence, permit:
         permits.filter(later).map(|it| it.node).collect_set()
     };
     if permit.maintenance().is_some() {
-        let mut away = &fleet.voters_in_maintenance() - &holders(&mut fleet.permits().values());
-        away.extend(silent_voters(now, fleet, evidence));
-        if !fleet.can_voters_spare(&away, permit.node) {
+        let mut away = &cluster.voters_in_maintenance() - &holders(&mut cluster.permits().values());
+        away.extend(unreachable_voters(now, cluster, reports));
+        if !cluster.can_voters_spare(&away, permit.node) {
             return false;
         }
     }
-    fleet.groups_of_permit(permit.node, permit.group()).all(|(name, group)| {
-        let Ok(allowance) = fleet.allowance(group, permit.step().is_some()) else { return false };
-        let disrupted = &fleet.disrupted(name, group) - &holders(&mut fleet.permits_in(name));
-        let unavailable = evidence.unavailable(now, fleet, name, group);
+    cluster.groups_of_permit(permit.node, permit.group()).all(|(name, group)| {
+        let Ok(allowance) = cluster.cap_rule(group, permit.step().is_some()) else { return false };
+        let disrupted = &cluster.disrupted(name, group) - &holders(&mut cluster.permits_in(name));
+        let unavailable = reports.unavailable(now, cluster, name, group);
         allowance.admits(
             PermitKind::Restart,
             (&disrupted, &(&disrupted | &unavailable)),
             permit.node,
-        ) && fleet
+        ) && cluster
             .emptied_zone((group, permit.step().is_some()), (&disrupted, &unavailable), permit.node)
             .is_none()
     })

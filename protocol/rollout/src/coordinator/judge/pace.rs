@@ -11,13 +11,13 @@ use baton_base::time::Instant;
 pub(super) struct Pace {
     open_since: BTreeMap<PermitId, Instant>,
     /// Typical time of the latest permits.
-    step: Option<Duration>,
+    permit_duration: Option<Duration>,
 }
 
 impl Pace {
     /// Notes which permits are open now.
-    pub(super) fn follow(&mut self, now: Instant, open: &BTreeSet<PermitId>) {
-        let step = &mut self.step;
+    pub(super) fn update(&mut self, now: Instant, open: &BTreeSet<PermitId>) {
+        let step = &mut self.permit_duration;
         self.open_since.retain(|permit, since| {
             if !open.contains(permit) {
                 let took = now.since(*since);
@@ -31,8 +31,8 @@ impl Pace {
     }
 
     /// Returns the time until `servers` are through, `limit` at once; `None` before the first server is.
-    pub(super) fn time_for(&self, now: Instant, servers: usize, limit: u32) -> Option<Duration> {
-        let (step, limit) = (self.step?, limit.max(1));
+    pub(super) fn estimate(&self, now: Instant, servers: usize, limit: u32) -> Option<Duration> {
+        let (step, limit) = (self.permit_duration?, limit.max(1));
         let rounds = u32::try_from(servers).ok()?.div_ceil(limit);
         // Nobody knows how much longer a server needs that has taken twice the usual time.
         if self.open_since.values().any(|since| now.since(*since) > step * 2) {
@@ -52,11 +52,11 @@ mod tests {
         let at = |seconds| Instant::ZERO.after(Duration::from_secs(seconds));
         let permit = |ordinal| [PermitId { ordinal, ..PermitId::default() }].into();
         let mut pace = Pace::default();
-        pace.follow(at(0), &permit(0));
-        assert_eq!(pace.time_for(at(5), 6, 2), None);
-        pace.follow(at(10), &permit(1));
-        assert_eq!(pace.time_for(at(14), 5, 2), Some(Duration::from_secs(26)));
-        assert_eq!(pace.time_for(at(25), 5, 2), Some(Duration::from_secs(20)));
-        assert_eq!(pace.time_for(at(99), 5, 2), None);
+        pace.update(at(0), &permit(0));
+        assert_eq!(pace.estimate(at(5), 6, 2), None);
+        pace.update(at(10), &permit(1));
+        assert_eq!(pace.estimate(at(14), 5, 2), Some(Duration::from_secs(26)));
+        assert_eq!(pace.estimate(at(25), 5, 2), Some(Duration::from_secs(20)));
+        assert_eq!(pace.estimate(at(99), 5, 2), None);
     }
 }

@@ -4,32 +4,32 @@ use core::time::Duration;
 
 use super::error_guard::ErrorGuard;
 use super::pace::Pace;
-use super::starts::StartTimes;
-use crate::agent::controller::ailment::WORD_WITHIN;
-use crate::fleet::rollout::Rollout;
-use crate::fleet::switch::SwitchStep;
+use super::start_times::StartTimes;
+use crate::agent::controller::probe_failure::SHARED_FAILURE_TIMEOUT;
+use crate::cluster::blue_green::SwitchStep;
+use crate::cluster::rollout::Rollout;
 use baton_base::id::{PermitId, RolloutId, Round};
 use baton_base::time::{Instant, earliest};
 
 /// Longest wait at the end of a rollout for reports that tell of its last step. The leader asks once a second.
-const LAST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
+const FINAL_REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long nothing may move before the rollout reports what blocks it.
-const BLOCKED_AFTER: Duration = Duration::from_secs(10);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The same while a server links, syncs or checks the files of the release. On a busy server, 100,000 of them take a minute.
-const DISK_WORKS_FOR: Duration = Duration::from_secs(300);
+const DISK_WORK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Pause before a blocked rollout reports another reason, as the text may change with each judgment.
-const TELL_AGAIN_AFTER: Duration = Duration::from_secs(30);
+const BLOCKER_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long to wait for the members' first answers. Before that, silence does not mean absence, and reports may be from
 /// an earlier attempt.
-const FIRST_REPORT_WITHIN: Duration = Duration::from_secs(5);
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Values that change with any progress of a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct ProgressSnapshot {
     /// Index of the stage. A canary may begin the next one without any permit.
     pub(super) stage: usize,
     pub(super) switch: Option<SwitchStep>,
@@ -51,26 +51,26 @@ pub struct RolloutProgress {
     /// Round and time from which the results of gates count, since the end of the soak.
     gates_since: Option<(Round, Instant)>,
     /// Latest progress, and since when it is unchanged.
-    still: Option<(Mark, Instant)>,
+    last_progress: Option<(ProgressSnapshot, Instant)>,
     /// Last time at which a server worked on the files of the release.
     disk_worked_at: Instant,
-    told_at: Option<Instant>,
+    blocker_reported_at: Option<Instant>,
     pub(super) starts: StartTimes,
     pub(super) pace: Pace,
     pub(super) guard: ErrorGuard,
     /// Time at which all servers ran the release.
     pub(super) arrived_at: Option<Instant>,
     /// Time since which a verdict against the release waits, because the failure may be shared.
-    hesitates_since: Option<Instant>,
+    verdict_deferred_since: Option<Instant>,
     /// Time since which only reports are missing for the end.
-    lacks_reports_since: Option<Instant>,
-    due: Option<Instant>,
+    awaits_reports_since: Option<Instant>,
+    next_wake_at: Option<Instant>,
 }
 
 impl RolloutProgress {
     /// Returns when time alone may change the judgment.
     pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
-        self.due.filter(|due| *due > now)
+        self.next_wake_at.filter(|due| *due > now)
     }
 
     pub(super) fn start(&mut self, now: Instant, rollout: &Rollout) {
@@ -78,16 +78,16 @@ impl RolloutProgress {
         if self.attempt != attempt {
             *self = Self { attempt, since: now, ..Self::default() };
         }
-        self.due = None;
+        self.next_wake_at = None;
     }
 
     fn wake_at(&mut self, at: Instant) {
-        self.due = earliest(self.due, Some(at));
+        self.next_wake_at = earliest(self.next_wake_at, Some(at));
     }
 
     /// Whether the members may not have answered yet in this attempt.
-    pub(super) fn is_early(&mut self, now: Instant) -> bool {
-        let until = self.since.after(FIRST_REPORT_WITHIN);
+    pub(super) fn awaits_first_reports(&mut self, now: Instant) -> bool {
+        let until = self.since.after(FIRST_REPORT_TIMEOUT);
         if now < until {
             self.wake_at(until);
         }
@@ -95,17 +95,17 @@ impl RolloutProgress {
     }
 
     /// Whether a verdict has waited for long enough to see that a failure is not shared.
-    pub(super) fn has_hesitated(&mut self, now: Instant) -> bool {
-        now.since(*self.hesitates_since.get_or_insert(now)) >= WORD_WITHIN
+    pub(super) fn has_deferred_long_enough(&mut self, now: Instant) -> bool {
+        now.since(*self.verdict_deferred_since.get_or_insert(now)) >= SHARED_FAILURE_TIMEOUT
     }
 
     /// Whether the end of the rollout still waits for missing reports.
-    pub(super) fn awaits_last_reports(&mut self, now: Instant) -> bool {
-        now.since(*self.lacks_reports_since.get_or_insert(now)) < LAST_REPORTS_WITHIN
+    pub(super) fn awaits_final_reports(&mut self, now: Instant) -> bool {
+        now.since(*self.awaits_reports_since.get_or_insert(now)) < FINAL_REPORTS_TIMEOUT
     }
 
     /// Whether `stage` has soaked for `soak` by now.
-    pub(super) fn soaked(&mut self, now: Instant, stage: usize, soak: Duration) -> bool {
+    pub(super) fn has_soaked(&mut self, now: Instant, stage: usize, soak: Duration) -> bool {
         let since = match self.soaking {
             Some((soaking, since)) if soaking == stage => since,
             _ => {
@@ -127,54 +127,59 @@ impl RolloutProgress {
     }
 
     /// Returns the first round whose results count for the gates of this stage, and the time since the end of the soak. The
-    /// first call after that names the `next` round. `within` is when to look again.
+    /// first call after that names the `next` round. `timeout` is when to look again.
     pub(super) fn gates_since(
         &mut self,
         now: Instant,
         next: Round,
-        within: Duration,
+        timeout: Duration,
     ) -> (Round, Duration) {
         let (round, since) = *self.gates_since.get_or_insert((next, now));
-        self.wake_at(since.after(within));
+        self.wake_at(since.after(timeout));
         (round, now.since(since))
     }
 
     /// Records the progress, and returns whether the rollout has moved since the last call.
-    pub(super) fn moved(&mut self, now: Instant, mark: Mark) -> bool {
-        let last = self.still.filter(|(last, _)| *last == mark);
-        let moved = last.is_none() && self.still.is_some();
+    pub(super) fn record_progress(&mut self, now: Instant, snapshot: ProgressSnapshot) -> bool {
+        let last = self.last_progress.filter(|(last, _)| *last == snapshot);
+        let moved = last.is_none() && self.last_progress.is_some();
         if last.is_none() {
-            self.still = Some((mark, now));
+            self.last_progress = Some((snapshot, now));
         }
         moved
     }
 
     /// Restarts the wait for progress, because nothing is wrong.
-    pub(super) fn go_on_waiting(&mut self, now: Instant) {
-        self.still = self.still.map(|(mark, _)| (mark, now));
+    pub(super) fn reset_progress_timer(&mut self, now: Instant) {
+        self.last_progress = self.last_progress.map(|(snapshot, _)| (snapshot, now));
     }
 
     /// Whether nothing has moved for long.
     pub(super) fn is_stuck(&mut self, now: Instant) -> bool {
-        let since = self.still.map_or(now, |(_, since)| since);
+        let since = self.last_progress.map_or(now, |(_, since)| since);
         // The step that follows the work of a disk gets the usual time, too.
-        let stuck_at =
-            since.max(self.disk_worked_at).after(BLOCKED_AFTER).min(since.after(DISK_WORKS_FOR));
+        let stuck_at = since
+            .max(self.disk_worked_at)
+            .after(PROGRESS_TIMEOUT)
+            .min(since.after(DISK_WORK_TIMEOUT));
         self.wake_at(stuck_at);
         now >= stuck_at
     }
 
     /// Records that a server works on the files of the release, which shows no other progress.
-    pub(super) fn disk_works(&mut self, now: Instant) {
+    pub(super) fn record_disk_work(&mut self, now: Instant) {
         self.disk_worked_at = now;
     }
 
     /// Whether a reason may be reported now. `blocked`: the rollout reports one already.
-    pub(super) fn may_tell(&mut self, now: Instant, blocked: bool) -> bool {
-        let not_before = self.told_at.map(|at| at.after(TELL_AGAIN_AFTER)).filter(|_| blocked);
+    pub(super) fn may_report_blocker(&mut self, now: Instant, blocked: bool) -> bool {
+        let not_before = self
+            .blocker_reported_at
+            .map(|at| at.after(BLOCKER_REPORT_INTERVAL))
+            .filter(|_| blocked);
         let may = not_before.is_none_or(|at| now >= at);
         if may {
-            self.told_at = Some(now);
+            self.blocker_reported_at = Some(now);
         } else if let Some(at) = not_before {
             self.wake_at(at);
         }

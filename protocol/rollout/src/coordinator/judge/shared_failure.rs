@@ -1,44 +1,51 @@
 //! Rollouts in a shared failure: the release is not blamed, and a correction may repair the servers.
 
-use super::{RolloutEvaluation, RolloutProgress, WORDS_BYTES_MAX};
-use crate::agent::controller::ailment::WORD_WITHIN;
-use crate::fleet::command::{Decision, Verdict};
-use crate::fleet::rollout::HoldReason;
-use crate::released_text::SHARED_FAILURE;
+use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
+use crate::agent::controller::probe_failure::SHARED_FAILURE_TIMEOUT;
+use crate::cluster::command::{Decision, RolloutVerdict};
+use crate::cluster::rollout::HoldReason;
+use crate::legacy_text::SHARED_FAILURE;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::text;
 
 impl RolloutEvaluation<'_> {
     /// Whether the rollout has stopped for a shared failure, or must stop now because its release does not end that.
     pub(super) fn is_interrupted(self) -> bool {
-        let outage = self.evidence.outage(self.name).filter(|it| it.is_recent(self.now));
+        let outage = self.reports.outage(self.name).filter(|it| it.is_recent(self.now));
         let fails_too = outage.zip(self.rollout.target()).is_some_and(|(outage, target)| {
-            let is_no_cure = outage.is_shared
+            let is_not_fixed = outage.is_shared
                 && outage.failing.keys().any(|node| self.has_arrived(*node, target));
-            is_no_cure || self.reported_failure().is_some() || self.failed_gate().is_some()
+            is_not_fixed || self.reported_failure().is_some() || self.failed_gate().is_some()
         });
-        fails_too || self.says_so()
+        fails_too || self.is_blocked_by_shared_failure()
     }
 
     /// Blocks an interrupted rollout, and lets it go on after the failure.
-    pub(super) fn sit_out(self, progress: &mut RolloutProgress) -> Option<Decision> {
-        let lasts = self.evidence.outage(self.name).is_some_and(|it| it.is_recent(self.now));
-        if self.says_so() {
-            return (!lasts && !progress.is_early(self.now))
-                .then(|| self.verdict(Verdict::Retry(())));
+    pub(super) fn wait_out_shared_failure(
+        self,
+        progress: &mut RolloutProgress,
+    ) -> Option<Decision> {
+        let lasts = self.reports.outage(self.name).is_some_and(|it| it.is_recent(self.now));
+        if self.is_blocked_by_shared_failure() {
+            return (!lasts && !progress.awaits_first_reports(self.now))
+                .then(|| self.decision_with(RolloutVerdict::Retry(())));
         }
-        let failure = self.reported_failure().map(|(node, why)| {
-            format!("\n{} failed: {}", self.called(node), text::shorten(why, WORDS_BYTES_MAX))
+        let failure = self.reported_failure().map(|(node, reason)| {
+            format!(
+                "\n{} failed: {}",
+                self.node_name(node),
+                text::shorten(reason, SERVICE_OUTPUT_BYTES_MAX)
+            )
         });
         let reason = format!(
             "{SHARED_FAILURE}, so something that they depend on seems to be down. The rollout goes on when that is back. A correction can be deployed meanwhile{}",
             failure.unwrap_or_default()
         );
-        Some(self.verdict(HoldReason::SharedFailure.block(reason)))
+        Some(self.decision_with(HoldReason::SharedFailure.block(reason)))
     }
 
-    fn says_so(self) -> bool {
-        self.rollout.hold() == Some(HoldReason::SharedFailure)
+    fn is_blocked_by_shared_failure(self) -> bool {
+        self.rollout.hold_reason() == Some(HoldReason::SharedFailure)
     }
 
     fn reported_failure(&self) -> Option<(NodeId, &str)> {
@@ -47,8 +54,8 @@ impl RolloutEvaluation<'_> {
 
     /// Whether a server without the release has only just begun to fail, so that the failure may turn out to be shared.
     pub(super) fn is_failure_spreading(self) -> bool {
-        let failing = self.evidence.outage(self.name).into_iter().flat_map(|it| &it.failing);
-        let mut new = failing.filter(|(_, since)| self.now.since(**since) < WORD_WITHIN);
+        let failing = self.reports.outage(self.name).into_iter().flat_map(|it| &it.failing);
+        let mut new = failing.filter(|(_, since)| self.now.since(**since) < SHARED_FAILURE_TIMEOUT);
         new.any(|(node, _)| {
             self.service(*node).is_some_and(|it| it.release != Some(self.rollout.release))
         })
@@ -56,18 +63,18 @@ impl RolloutEvaluation<'_> {
 
     /// Returns how many further servers may go in a shared failure: the first one alone, and never the last one in the balancer.
     pub(super) fn repairs_max(self, target: ReleaseId) -> usize {
-        let Some(outage) = self.evidence.outage(self.name).filter(|it| it.is_shared) else {
+        let Some(outage) = self.reports.outage(self.name).filter(|it| it.is_shared) else {
             return usize::MAX;
         };
         if self.group.counted().any(|node| {
             self.has_arrived(node, target)
-                && self.evidence.is_available(self.now, self.fleet, self.name, node)
+                && self.reports.is_available(self.now, self.cluster, self.name, node)
         }) {
             return usize::MAX;
         }
         let is_idle = |node: &NodeId| {
-            !outage.keeps_in(*node)
-                && self.evidence.serves_nobody(self.now, self.fleet, self.name, *node)
+            !outage.keeps_in_balancer(*node)
+                && self.reports.serves_nobody(self.now, self.cluster, self.name, *node)
         };
         let can_spare_one = outage.running.len() > 1
             || self.all_switch_to(target)
@@ -78,6 +85,6 @@ impl RolloutEvaluation<'_> {
     /// Whether a server has proved ready on `release`, and holds no permit.
     pub(super) fn has_arrived(self, node: NodeId, release: ReleaseId) -> bool {
         self.group.members.get(&node).is_some_and(|it| it.running == Some(release))
-            && self.fleet.permit_in(self.name, node).is_none()
+            && self.cluster.permit_in(self.name, node).is_none()
     }
 }

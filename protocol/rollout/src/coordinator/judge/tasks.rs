@@ -1,8 +1,8 @@
 //! Choice of the server that runs the next task of a release.
 
 use super::RolloutEvaluation;
-use crate::fleet::cap::{Allowance, has_room};
-use crate::fleet::command::Decision;
+use crate::cluster::cap::{CapRule, has_room};
+use crate::cluster::command::Decision;
 use baton_base::id::NodeId;
 use baton_base::mutant::{self, Mutant};
 use baton_spec::task::TaskTime;
@@ -12,30 +12,34 @@ impl RolloutEvaluation<'_> {
     pub(super) fn awaits_task(self, when: TaskTime) -> bool {
         let is_left = self.rollout.next_task(when).is_some();
         (is_left && !mutant::active(Mutant::TaskSkipped))
-            || self.fleet.task_permit(self.name).is_some()
+            || self.cluster.task_permit(self.name).is_some()
     }
 
     /// Gives the next task to a server that can run it now, if no task is running.
     pub(super) fn run_task(self) -> Decision {
         if self.awaited_upgrade().is_some() {
-            return self.decision();
+            return self.empty_decision();
         }
         let is_running =
-            self.fleet.task_permit(self.name).is_some() && !mutant::active(Mutant::TaskTwice);
-        let task =
-            self.fleet.task_servers(self.name).find(|node| !is_running && self.can_run_task(*node));
-        Decision { task, ..self.decision() }
+            self.cluster.task_permit(self.name).is_some() && !mutant::active(Mutant::TaskTwice);
+        let task = self
+            .cluster
+            .task_servers(self.name)
+            .find(|node| !is_running && self.can_run_task(*node));
+        Decision { task, ..self.empty_decision() }
     }
 
     /// Names a silent server for which a task waits that runs on each server.
-    pub(super) fn task_obstacle(self) -> Option<String> {
-        let task =
-            self.rollout.due_task().filter(|it| it.title.each_server && !self.rollout.is_back())?;
+    pub(super) fn task_blocker(self) -> Option<String> {
+        let task = self
+            .rollout
+            .due_task()
+            .filter(|due| due.title.each_server && !self.rollout.is_rolling_back())?;
         let mut left =
-            self.fleet.task_servers(self.name).filter(|node| !task.servers.done.contains(node));
-        let silent = left.find(|node| self.is_silent(*node))?;
-        let node = self.called(silent);
-        let alternative = match self.group.can_do_without(silent) {
+            self.cluster.task_servers(self.name).filter(|node| !task.servers.done.contains(node));
+        let unreachable = left.find(|node| self.is_unreachable(*node))?;
+        let node = self.node_name(unreachable);
+        let alternative = match self.group.can_do_without(unreachable) {
             true => {
                 format!(", or go on without it: baton server quarantine {node} -g {}", self.name)
             }
@@ -48,22 +52,22 @@ impl RolloutEvaluation<'_> {
     }
 
     fn can_run_task(self, node: NodeId) -> bool {
-        let report = self.evidence.fresh(self.now, self.fleet, node);
+        let report = self.reports.fresh_report(self.now, self.cluster, node);
         report.is_some_and(|report| report.staged.contains(&self.rollout.release))
             && self.rollout.due_task().is_none_or(|task| !task.servers.done.contains(&node))
-            && self.fleet.obstacle_to_task(self.name, node).is_none()
-            && !self.evidence.is_double(self.now, node)
-            && self.has_place(node)
+            && self.cluster.permit_blocking_task(self.name, node).is_none()
+            && !self.reports.is_duplicated(self.now, node)
+            && self.fits_cap(node)
     }
 
     /// Whether the cap has a place for the permit of the server. The task takes nothing away.
-    fn has_place(self, node: NodeId) -> bool {
-        self.fleet.groups_of_permit(node, Some(self.name)).all(|(name, group)| {
-            let limit = match self.fleet.allowance(group, true) {
-                Ok(Allowance::Switches) => 1,
-                _ => group.limit(self.fleet.level()).unwrap_or(0),
+    fn fits_cap(self, node: NodeId) -> bool {
+        self.cluster.groups_of_permit(node, Some(self.name)).all(|(name, group)| {
+            let limit = match self.cluster.cap_rule(group, true) {
+                Ok(CapRule::FileSwitchOnly) => 1,
+                _ => group.limit(self.cluster.level()).unwrap_or(0),
             };
-            has_room(limit, &self.fleet.disrupted(name, group), node)
+            has_room(limit, &self.cluster.disrupted(name, group), node)
         })
     }
 }

@@ -6,28 +6,30 @@ mod results;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::errors::history::{answering_release, second};
-use super::evidence::Evidence;
+use super::health_reports::HealthReports;
 use super::judge::RolloutEvaluation;
-use super::users::as_updated;
+use super::request_errors::history::{responding_release, second};
+use super::user_impact::with_settings_as_release;
 use super::{Coordinator, Output};
-use crate::agent::report::{Condition, ServiceReport};
-use crate::agent::visit::VisitWord;
-use crate::agent::visit::real_site::{FILES_MAX, Side, SiteOrder, VISITED_WITHIN};
-use crate::fleet::Fleet;
+use crate::agent::report::{ServiceCondition, ServiceReport};
+use crate::agent::visit::VisitMessage;
+use crate::agent::visit::real_site::{
+    FILES_MAX, SITE_VISIT_TIMEOUT, ServingRelease, SiteVisitRequest,
+};
+use crate::cluster::ClusterState;
 use baton_base::collect::CollectTree as _;
 use baton_base::id::{GroupName, NodeId, RolloutId, Round};
 use baton_base::level::Level;
 use baton_base::mutant::{self, Mutant};
 use baton_base::time::Instant;
-use results::Results;
+use results::SiteVisitResults;
 
 /// Pause between two visits while the release fails them, and while the previous one does, too.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
-const AGAIN_WHILE_SHARED: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const SHARED_FAILURE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time for which the first server waits for the visit before the rollout. The deployment may be the cure of a site that hangs.
-const FIRST_AWAITED_FOR: Duration = Duration::from_secs(2);
+const FIRST_VISIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Visits at one point of a rollout, if none meets the release that it is for.
 const TRIES_MAX: u8 = 4;
@@ -37,144 +39,157 @@ const TRIES_MAX: u8 = 4;
 enum Milestone {
     Before,
     /// The release has users in the stage with this index.
-    Users(usize),
+    Traffic(usize),
     End,
 }
 
 /// Visits in one rollout.
 #[derive(Debug, Default)]
-pub struct SiteTrial {
+pub struct SiteCheck {
     rollout: RolloutId,
     reached: Option<Milestone>,
     /// Visits that the rollout still waits for at that point, unless one meets its release.
     tries_left: u8,
     /// Orders without a result, by the node that has each.
-    open: BTreeMap<NodeId, SiteOrder>,
-    ordered_at: Instant,
-    told_in: Round,
+    pending: BTreeMap<NodeId, SiteVisitRequest>,
+    requested_at: Instant,
+    notified_round: Round,
     /// Files that new instances lack, and whether the site serves each by itself.
     files: BTreeMap<String, bool>,
-    pub(super) results: Results,
+    pub(super) results: SiteVisitResults,
 }
 
-impl Evidence {
+impl HealthReports {
     /// Returns the visits of a group's site in the rollout under way.
-    pub(super) fn site_trial(&self, name: &GroupName) -> Option<&SiteTrial> {
-        self.site_trials.get(name)
+    pub(super) fn site_check(&self, name: &GroupName) -> Option<&SiteCheck> {
+        self.site_checks.get(name)
     }
 }
 
 impl Coordinator {
     /// Takes the results of visits, and orders those that are due.
-    pub(super) fn follow_real_sites(&mut self, now: Instant, fleet: &Fleet) {
-        let mut before = core::mem::take(&mut self.evidence.site_trials);
-        for (name, group) in fleet
+    pub(super) fn update_site_checks(&mut self, now: Instant, cluster: &ClusterState) {
+        let mut before = core::mem::take(&mut self.reports.site_checks);
+        for (name, group) in cluster
             .groups()
             .iter()
-            .filter(|_| fleet.level() >= Level::SIXTH && !mutant::active(Mutant::RealSiteIgnored))
+            .filter(|_| cluster.level() >= Level::SIXTH && !mutant::active(Mutant::RealSiteIgnored))
         {
-            let Some(rollout) =
-                group.active().filter(|_| self.evidence.site(name, group).is_some())
+            let Some(rollout) = group.active().filter(|_| self.reports.site(name, group).is_some())
             else {
                 continue;
             };
-            let seen =
-                RolloutEvaluation { now, fleet, evidence: &self.evidence, name, group, rollout };
+            let evaluation =
+                RolloutEvaluation { now, cluster, reports: &self.reports, name, group, rollout };
             let is_closed = |watcher: &NodeId| {
-                self.evidence
-                    .fresh(now, fleet, *watcher)
+                self.reports
+                    .fresh_report(now, cluster, *watcher)
                     .is_some_and(|report| report.closures.contains_key(name))
             };
             // The page of a maintenance says nothing about a release.
             if group.maintenance().is_some() || group.watchers.iter().any(is_closed) {
                 continue;
             }
-            let Some(previous) = seen.guarded_against() else { continue };
-            let known = before.remove(name).filter(|trial| trial.rollout == rollout.id);
-            let mut trial = known.unwrap_or_else(|| SiteTrial {
+            let Some(previous) = evaluation.baseline_release() else { continue };
+            let known = before.remove(name).filter(|check| check.rollout == rollout.id);
+            let mut check = known.unwrap_or_else(|| SiteCheck {
                 rollout: rollout.id,
-                results: Results::after(rollout.findings.front_page),
-                ..SiteTrial::default()
+                results: SiteVisitResults::with_front_page(rollout.findings.front_page),
+                ..SiteCheck::default()
             });
-            let counted = trial.collect(seen);
-            trial.order(seen);
+            let counted = check.collect_results(evaluation);
+            check.request_visits(evaluation);
             self.outputs.extend(
-                trial
-                    .words(seen)
+                check
+                    .messages(evaluation)
                     .into_iter()
-                    .map(|(node, word)| Output::Visit(node, name.clone(), word)),
+                    .map(|(node, message)| Output::Visit(node, name.clone(), message)),
             );
-            if let Some(history) = self.evidence.requests.get_mut(name) {
-                history.limits_visits = trial.results.is_limited.then(|| rollout.counted_as());
+            if let Some(history) = self.reports.requests.get_mut(name) {
+                history.rate_limited_release =
+                    check.results.is_rate_limited.then(|| rollout.error_guard_id());
                 for (side, count) in counted {
-                    history.timeline.discount(
-                        if side == Side::New { rollout.counted_as() } else { previous },
+                    history.timeline.exclude_visit_requests(
+                        if side == ServingRelease::New {
+                            rollout.error_guard_id()
+                        } else {
+                            previous
+                        },
                         count,
                     );
                 }
             }
-            self.evidence.site_trials.insert(name.clone(), trial);
+            self.reports.site_checks.insert(name.clone(), check);
         }
     }
 }
 
-impl SiteTrial {
+impl SiteCheck {
     /// Whether the next step of the rollout waits for a visit.
     pub(super) fn is_awaited(&self, now: Instant) -> bool {
         let is_first = self.reached == Some(Milestone::Before);
         self.tries_left > 0
-            && !self.open.is_empty()
-            && (now.since(self.ordered_at) < FIRST_AWAITED_FOR || !is_first)
+            && !self.pending.is_empty()
+            && (now.since(self.requested_at) < FIRST_VISIT_TIMEOUT || !is_first)
     }
 
     /// Takes the results that have come. Returns their requests that a balancer has counted for each release.
-    fn collect(&mut self, seen: RolloutEvaluation<'_>) -> Vec<(Side, u64)> {
-        let RolloutEvaluation { now, fleet, evidence, name, rollout, .. } = seen;
+    fn collect_results(&mut self, evaluation: RolloutEvaluation<'_>) -> Vec<(ServingRelease, u64)> {
+        let RolloutEvaluation { now, cluster, reports: evidence, name, rollout, .. } = evaluation;
         let mut counted = Vec::new();
-        let was_open = !self.open.is_empty();
-        let wanted = if self.reached == Some(Milestone::Before) { Side::Old } else { Side::New };
-        self.open.retain(|watcher, order| {
-            let Some(report) = evidence.fresh(now, fleet, *watcher) else { return false };
-            let Some(visit) = report.site_visits.get(name).filter(|visit| visit.id == order.id)
+        let was_open = !self.pending.is_empty();
+        let expected_side = if self.reached == Some(Milestone::Before) {
+            ServingRelease::Old
+        } else {
+            ServingRelease::New
+        };
+        self.pending.retain(|watcher, request| {
+            let Some(report) = evidence.fresh_report(now, cluster, *watcher) else { return false };
+            let Some(visit) = report.site_visits.get(name).filter(|visit| visit.id == request.id)
             else {
-                return now.since(self.ordered_at) < VISITED_WITHIN + AGAIN_AFTER;
+                return now.since(self.requested_at) < SITE_VISIT_TIMEOUT + RETRY_INTERVAL;
             };
             self.files.extend(
-                order.files.iter().map(|path| (path.clone(), visit.own_files.contains(path))),
+                request.files.iter().map(|path| (path.clone(), visit.own_files.contains(path))),
             );
-            counted.extend(order.sides.keys().next().map(|side| (*side, visit.counted)));
+            counted.extend(request.sides.keys().next().map(|side| (*side, visit.counted)));
             // A release that has got users meanwhile may have answered in place of the other.
-            if order_for(seen, *watcher).sides.keys().all(|side| order.sides.contains_key(side)) {
-                if visit.tours.iter().any(|(side, _)| *side == wanted) {
+            if visit_request_for(evaluation, *watcher)
+                .sides
+                .keys()
+                .all(|side| request.sides.contains_key(side))
+            {
+                if visit.tours.iter().any(|(side, _)| *side == expected_side) {
                     self.tries_left = 0;
                 }
                 let has_name = report.sites.get(name).is_some_and(|site| site.host.is_some());
                 self.results.add(
                     (second(now), *watcher),
                     &visit.tours,
-                    fleet.intended(rollout.release),
+                    cluster.intended_responses(rollout.release),
                     has_name,
                 );
             }
-            self.told_in = Round::default();
+            self.notified_round = Round::default();
             false
         });
-        if was_open && self.open.is_empty() {
+        if was_open && self.pending.is_empty() {
             // A slow site gets no further tries.
-            let is_quick = now.since(self.ordered_at) < AGAIN_WHILE_SHARED;
+            let is_quick = now.since(self.requested_at) < SHARED_FAILURE_RETRY_INTERVAL;
             self.tries_left = if is_quick { self.tries_left.saturating_sub(1) } else { 0 };
         }
         counted
     }
 
-    fn order(&mut self, seen: RolloutEvaluation<'_>) {
-        let RolloutEvaluation { now, fleet, evidence, name, group, rollout } = seen;
+    fn request_visits(&mut self, evaluation: RolloutEvaluation<'_>) {
+        let RolloutEvaluation { now, cluster, reports: evidence, name, group, rollout } =
+            evaluation;
         let services = || {
             group
                 .counted()
-                .filter_map(|node| Some((node, evidence.service(now, fleet, name, node)?)))
+                .filter_map(|node| Some((node, evidence.service(now, cluster, name, node)?)))
         };
-        if !self.open.is_empty()
+        if !self.pending.is_empty()
             || !rollout.may_start()
             || !services().any(|(_, service)| service.visit.is_on)
         {
@@ -182,7 +197,7 @@ impl SiteTrial {
         }
         let has_site = |watcher: &&NodeId| {
             evidence
-                .fresh(now, fleet, **watcher)
+                .fresh_report(now, cluster, **watcher)
                 .is_some_and(|report| report.sites.contains_key(name))
         };
         let all = Vec::from_iter(
@@ -190,31 +205,31 @@ impl SiteTrial {
                 .watchers
                 .iter()
                 .filter(has_site)
-                .map(|watcher| (*watcher, order_for(seen, *watcher))),
+                .map(|watcher| (*watcher, visit_request_for(evaluation, *watcher))),
         );
-        let [old, new] = [Side::Old, Side::New]
-            .map(|side| all.iter().find(|(_, order)| order.sides.contains_key(&side)).cloned());
+        let [old, new] = [ServingRelease::Old, ServingRelease::New]
+            .map(|side| all.iter().find(|(_, request)| request.sides.contains_key(&side)).cloned());
         let is_updated = |(_, service): (NodeId, &ServiceReport)| {
-            let release =
-                as_updated(service, rollout).map_or(service.release, |updated| updated.release);
-            release == Some(rollout.counted_as())
-                && !matches!(service.condition, Condition::Moving { .. })
+            let release = with_settings_as_release(service, rollout)
+                .map_or(service.release, |updated| updated.release);
+            release == Some(rollout.error_guard_id())
+                && !matches!(service.condition, ServiceCondition::Moving { .. })
         };
         let milestone = match (&old, &new) {
             (None, None) => self.reached,
             (Some(_), None) => Some(Milestone::Before),
             (None, Some(_)) if services().all(is_updated) => Some(Milestone::End),
-            (_, Some(_)) => Some(Milestone::Users(rollout.stage)),
+            (_, Some(_)) => Some(Milestone::Traffic(rollout.stage)),
         };
         let (takes_any, pause) = (
             self.results.is_failing(),
-            if self.results.is_shared() { AGAIN_WHILE_SHARED } else { AGAIN_AFTER },
+            if self.results.is_shared() { SHARED_FAILURE_RETRY_INTERVAL } else { RETRY_INTERVAL },
         );
         if core::mem::replace(&mut self.reached, milestone) != milestone {
             self.tries_left = TRIES_MAX;
         }
-        if self.tries_left > 0 || (takes_any && now.since(self.ordered_at) >= pause) {
-            self.open.extend(old.into_iter().chain(new));
+        if self.tries_left > 0 || (takes_any && now.since(self.requested_at) >= pause) {
+            self.pending.extend(old.into_iter().chain(new));
         }
         for (node, service) in services() {
             let unasked =
@@ -228,19 +243,21 @@ impl SiteTrial {
                 .filter(|_| !files.is_empty())
                 .find(|watcher| has_site(&watcher))
             {
-                self.open.entry(watcher).or_default().files = files;
+                self.pending.entry(watcher).or_default().files = files;
             }
         }
-        for order in self.open.values_mut() {
+        for request in self.pending.values_mut() {
             let number = u64::try_from(now.since(Instant::ZERO).as_micros()).unwrap_or_default();
-            (order.id, order.takes_any) = ((evidence.term(), number), takes_any);
-            (self.ordered_at, self.told_in) = (now, Round::default());
+            (request.id, request.takes_any) = ((evidence.term(), number), takes_any);
+            (self.requested_at, self.notified_round) = (now, Round::default());
         }
     }
 
     /// Returns the words for balancers and holders: after a change, and in each round, as a message may be lost.
-    fn words(&mut self, seen: RolloutEvaluation<'_>) -> Vec<(NodeId, VisitWord)> {
-        if core::mem::replace(&mut self.told_in, seen.evidence.round()) == seen.evidence.round() {
+    fn messages(&mut self, evaluation: RolloutEvaluation<'_>) -> Vec<(NodeId, VisitMessage)> {
+        if core::mem::replace(&mut self.notified_round, evaluation.reports.round())
+            == evaluation.reports.round()
+        {
             return Vec::new();
         }
         let served = self
@@ -249,36 +266,40 @@ impl SiteTrial {
             .filter(|(_, is_served)| **is_served)
             .map(|(path, _)| path.clone())
             .collect_set();
-        let holders = seen
-            .fleet
-            .permits_in(seen.name)
+        let holders = evaluation
+            .cluster
+            .permits_in(evaluation.name)
             .filter(|_| !served.is_empty())
-            .map(|permit| (permit.node, VisitWord::ServedBySite(served.clone())));
+            .map(|permit| (permit.node, VisitMessage::ServedBySite(served.clone())));
         holders
             .chain(
-                self.open
+                self.pending
                     .iter()
-                    .map(|(watcher, order)| (*watcher, VisitWord::RealSite(order.clone()))),
+                    .map(|(watcher, request)| (*watcher, VisitMessage::RealSite(request.clone()))),
             )
             .collect()
     }
 }
 
 /// Returns an order with the instances to which the balancer of `watcher` sends.
-fn order_for(seen: RolloutEvaluation<'_>, watcher: NodeId) -> SiteOrder {
-    let mut order = SiteOrder::default();
-    for (id, server, service) in
-        seen.evidence.balanced(seen.now, seen.fleet, (seen.name, seen.group), watcher)
-    {
+fn visit_request_for(evaluation: RolloutEvaluation<'_>, watcher: NodeId) -> SiteVisitRequest {
+    let mut request = SiteVisitRequest::default();
+    for (id, server, service) in evaluation.reports.balancer_entries(
+        evaluation.now,
+        evaluation.cluster,
+        (evaluation.name, evaluation.group),
+        watcher,
+    ) {
         let Some((service, ports)) = service.filter(|_| server.sends) else { continue };
-        let updated = as_updated(service, seen.rollout);
-        let is_new = answering_release(updated.as_ref().unwrap_or(service), ports, id.slot, server)
-            == Some(seen.rollout.counted_as());
-        order
+        let updated = with_settings_as_release(service, evaluation.rollout);
+        let is_new =
+            responding_release(updated.as_ref().unwrap_or(service), ports, id.slot, server)
+                == Some(evaluation.rollout.error_guard_id());
+        request
             .sides
-            .entry(if is_new { Side::New } else { Side::Old })
+            .entry(if is_new { ServingRelease::New } else { ServingRelease::Old })
             .or_default()
             .extend(server.address);
     }
-    order
+    request
 }

@@ -1,73 +1,79 @@
 //! Results of the visits of a real site, weighed like the requests of one route.
 
-use crate::agent::visit::real_site::Side;
-use crate::agent::visit::verdict::SiteComparison;
-use crate::agent::visit::{Answer, FRONT_PAGE, Tour};
-use crate::coordinator::errors::history::Second;
-use crate::coordinator::errors::statistics::Certainty;
-use crate::coordinator::routes::judgment::{CERTAIN_ALONE_FROM, Case, SUSPECT_FROM};
-use crate::coordinator::routes::streak::{Record, Sample, Tally};
+use crate::agent::visit::comparison::SiteComparison;
+use crate::agent::visit::real_site::ServingRelease;
+use crate::agent::visit::{FRONT_PAGE, VisitResponse, VisitResult};
+use crate::coordinator::request_errors::history::Second;
+use crate::coordinator::request_errors::statistics::Certainty;
+use crate::coordinator::routes::judgment::{
+    CERTAIN_ALONE_STREAK_MIN, SUSPECT_STREAK_MIN, StreakAssessment,
+};
+use crate::coordinator::routes::streak::{RequestTally, RouteRecord, RouteSample};
 use baton_base::id::NodeId;
 use baton_base::text;
-use baton_spec::intended::Intended;
+use baton_spec::intended::IntendedResponses;
 
 /// Bytes of a fault in a reason.
 const FAULT_BYTES_MAX: usize = 400;
 
 /// Visits of both releases.
 #[derive(Debug, Default)]
-pub(in crate::coordinator) struct Results {
+pub(in crate::coordinator) struct SiteVisitResults {
     /// Best visit of the previous release, with which all others are compared.
-    before: Option<Tour>,
-    old: Record,
-    new: Record,
+    reference: Option<VisitResult>,
+    old: RouteRecord,
+    new: RouteRecord,
     /// Last fault of the new release.
     fault: String,
     /// Whether the new release has answered its last visit with 429.
-    pub(super) is_limited: bool,
+    pub(super) is_rate_limited: bool,
 }
 
-impl Results {
+impl SiteVisitResults {
     /// Begins with the status of the front page that an earlier leader has seen, if any.
-    pub(super) fn after(front_page: Option<u16>) -> Self {
+    pub(super) fn with_front_page(front_page: Option<u16>) -> Self {
         Self {
-            before: front_page
-                .map(|status| Tour::of_front_page(FRONT_PAGE, Answer::Status(status))),
+            reference: front_page.map(|status| {
+                VisitResult::from_front_page(FRONT_PAGE, VisitResponse::Status(status))
+            }),
             ..Self::default()
         }
     }
 
     pub(in crate::coordinator) fn front_page(&self) -> Option<u16> {
-        self.before.as_ref()?.front_page()
+        self.reference.as_ref()?.front_page_status()
     }
 
     /// Adds the tours of one visit by `node`. `has_name` says that it has asked by the name of the site.
     pub(super) fn add(
         &mut self,
         (at, node): (Second, NodeId),
-        tours: &[(Side, Tour)],
-        intended: &Intended,
+        tours: &[(ServingRelease, VisitResult)],
+        intended: &IntendedResponses,
         has_name: bool,
     ) {
-        let of =
-            |wanted| tours.iter().filter(move |(side, _)| *side == wanted).map(|(_, tour)| tour);
-        if let Some(tour) = of(Side::Old).next()
+        let tours_on =
+            |chosen| tours.iter().filter(move |(side, _)| *side == chosen).map(|(_, tour)| tour);
+        if let Some(tour) = tours_on(ServingRelease::Old).next()
             && (self.front_page().is_none()
-                || (self.old.total.served == 0 && tour.front_page() == self.front_page()))
+                || (self.old.total.served == 0 && tour.front_page_status() == self.front_page()))
         {
-            self.before = Some(tour.clone());
+            self.reference = Some(tour.clone());
         }
-        of(Side::New).for_each(|tour| self.is_limited = tour.front_page() == Some(429));
-        let Some(before) = &self.before else { return };
+        tours_on(ServingRelease::New)
+            .for_each(|tour| self.is_rate_limited = tour.front_page_status() == Some(429));
+        let Some(before) = &self.reference else { return };
         let fault = |tour| SiteComparison { before, intended, has_name }.fault(tour);
-        let sample = |has_failed: bool| Sample {
+        let sample = |has_failed: bool| RouteSample {
             at,
             node,
-            tally: Tally { served: (!has_failed).into(), failed: has_failed.into() },
+            tally: RequestTally { served: (!has_failed).into(), failed: has_failed.into() },
             has_hung: false,
         };
-        of(Side::Old).for_each(|tour| self.old.add(sample(fault(tour).is_some())));
-        let faults = Vec::from_iter(of(Side::New).chain(of(Side::Unknown)).map(fault));
+        tours_on(ServingRelease::Old).for_each(|tour| self.old.add(sample(fault(tour).is_some())));
+        let faults = Vec::from_iter(
+            tours_on(ServingRelease::New).chain(tours_on(ServingRelease::Unknown)).map(fault),
+        );
         let Some(worst) = faults.iter().max() else { return };
         self.new.add(sample(worst.is_some()));
         if let Some(worst) = worst {
@@ -89,17 +95,17 @@ impl Results {
     }
 
     /// Returns the weight of the failures from the second `from` on, and the last one. `is_alone` says that no old server is left.
-    pub(in crate::coordinator) fn case(
+    pub(in crate::coordinator) fn assess(
         &self,
         from: Second,
         is_alone: bool,
-    ) -> Option<(Case, &str)> {
+    ) -> Option<(StreakAssessment, &str)> {
         let streak = Vec::from_iter(self.new.streak(from));
-        if self.old.fails_alike(streak.last()?.at) {
+        if self.old.shares_failures(streak.last()?.at) {
             return None;
         }
         let successes = self.old.successes_between(streak.last()?.at, streak.first()?.at);
-        let case = Case::of(
+        let case = StreakAssessment::new(
             streak.len(),
             self.old.total.chance_of_streak(streak.len(), 0.0),
             successes,
@@ -107,10 +113,10 @@ impl Results {
         );
         // The past may be a single visit. But the next one follows in a second, so a suspicion costs little.
         let least = match streak.len() {
-            CERTAIN_ALONE_FROM.. if is_alone => Certainty::Worse,
-            SUSPECT_FROM.. => Certainty::Suspect,
+            CERTAIN_ALONE_STREAK_MIN.. if is_alone => Certainty::Worse,
+            SUSPECT_STREAK_MIN.. => Certainty::Suspect,
             _ => Certainty::Doubtful,
         };
-        Some((Case { certainty: case.certainty.max(least), ..case }, &self.fault))
+        Some((StreakAssessment { certainty: case.certainty.max(least), ..case }, &self.fault))
     }
 }

@@ -3,20 +3,20 @@
 use core::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::streak::{Record, Sample, Tally};
-use crate::agent::routes::{Outcome, ROUTE_BYTES_MAX, RouteCount, RouteTable};
-use crate::coordinator::errors::history::{HISTORY_SECONDS, Second};
+use super::streak::{RequestTally, RouteRecord, RouteSample};
+use crate::agent::routes::{ROUTE_BYTES_MAX, RequestOutcome, RouteCount, RouteTable};
+use crate::coordinator::request_errors::history::{HISTORY_SECONDS, Second};
 use baton_base::id::{NodeId, ReleaseId};
 
 /// Seconds after which a route without requests is forgotten. A deployment in the evening meets its users in the morning.
-const KEPT_FOR: u64 = 24 * 60 * 60;
+const ROUTE_RETENTION: u64 = 24 * 60 * 60;
 
 /// Releases of which a route has records.
 const RELEASES_MAX: usize = 4;
 
 /// Successes from which a route is known, and from which it is usual.
-pub(super) const KNOWN_FROM: u32 = 2;
-const USUAL_FROM: u32 = 5;
+pub(super) const KNOWN_SUCCESSES_MIN: u32 = 2;
+const COMMON_SUCCESSES_MIN: u32 = 5;
 
 /// Routes that a finding names as those that fail most, and the seconds in which they do.
 const FAILING_MAX: usize = 3;
@@ -24,31 +24,34 @@ const FAILING_SECONDS: u64 = 60;
 
 /// Records of one route.
 #[derive(Debug, Default)]
-pub(super) struct Route(Vec<(ReleaseId, Record)>);
+pub(super) struct RouteEntry(Vec<(ReleaseId, RouteRecord)>);
 
 /// Routes of one group.
 #[derive(Debug, Default)]
 pub struct RouteHistory {
-    pub(super) routes: RouteTable<Route>,
+    pub(super) routes: RouteTable<RouteEntry>,
     /// Requests to all known routes together.
-    pub(super) known: BTreeMap<(Second, NodeId), Tally>,
+    pub(super) known: BTreeMap<(Second, NodeId), RequestTally>,
 }
 
-impl Route {
+impl RouteEntry {
     /// Returns the requests with each release, up to its last success.
-    pub(super) fn while_working(&self) -> Tally {
-        self.0.iter().map(|(_, record)| record.while_working).fold(Tally::default(), Tally::plus)
+    pub(super) fn while_working(&self) -> RequestTally {
+        self.0
+            .iter()
+            .map(|(_, record)| record.while_working)
+            .fold(RequestTally::default(), RequestTally::plus)
     }
 
-    pub(super) fn with(&self, release: ReleaseId) -> Option<&Record> {
+    pub(super) fn record_for(&self, release: ReleaseId) -> Option<&RouteRecord> {
         self.0.iter().find(|(own, _)| *own == release).map(|(_, record)| record)
     }
 
     /// Returns the requests with the other releases. One that has never served the route is no measure.
-    pub(super) fn before(&self, release: ReleaseId) -> Tally {
+    pub(super) fn total_of_other_releases(&self, release: ReleaseId) -> RequestTally {
         let others =
             self.0.iter().filter(|(own, record)| *own != release && record.total.served > 0);
-        others.map(|(_, record)| record.total).fold(Tally::default(), Tally::plus)
+        others.map(|(_, record)| record.total).fold(RequestTally::default(), RequestTally::plus)
     }
 }
 
@@ -57,18 +60,27 @@ impl RouteHistory {
     pub fn add(&mut self, now: Second, (node, release): (NodeId, ReleaseId), ended: &RouteCount) {
         let tally = match ended.outcome {
             _ if !(1..=ROUTE_BYTES_MAX).contains(&ended.route.len()) || ended.count == 0 => return,
-            Outcome::Served | Outcome::CookieRedirect => Tally { served: ended.count, failed: 0 },
-            Outcome::Error(500..) | Outcome::Hung => Tally { served: 0, failed: ended.count },
-            Outcome::Error(_) => return,
+            RequestOutcome::Served | RequestOutcome::CookieRedirect => {
+                RequestTally { served: ended.count, failed: 0 }
+            }
+            RequestOutcome::Error(500..) | RequestOutcome::Hung => {
+                RequestTally { served: 0, failed: ended.count }
+            }
+            RequestOutcome::Error(_) => return,
         };
-        let Route(records) = self.routes.touch(&ended.route, tally.served > 0);
+        let RouteEntry(records) = self.routes.touch(&ended.route, tally.served > 0);
         if records.iter().any(|(_, record)| record.total.served > 0) {
             let sum = self.known.entry((now, node)).or_default();
             *sum = sum.plus(tally);
         }
         let position = records.iter().position(|(own, _)| *own == release);
         let mut record = position.map(|at| records.remove(at).1).unwrap_or_default();
-        record.add(Sample { at: now, tally, node, has_hung: ended.outcome == Outcome::Hung });
+        record.add(RouteSample {
+            at: now,
+            tally,
+            node,
+            has_hung: ended.outcome == RequestOutcome::Hung,
+        });
         records.drain(..records.len().saturating_sub(RELEASES_MAX - 1));
         records.push((release, record));
     }
@@ -80,7 +92,7 @@ impl RouteHistory {
 
     /// Gives the records of the release `from` to `to`, whose own are forgotten.
     pub fn rename(&mut self, from: ReleaseId, to: ReleaseId) {
-        self.routes.retain(|Route(records)| {
+        self.routes.retain(|RouteEntry(records)| {
             records.retain(|(own, _)| *own != to);
             records.iter_mut().filter(|(own, _)| *own == from).for_each(|(own, _)| *own = to);
             true
@@ -88,35 +100,35 @@ impl RouteHistory {
     }
 
     /// Forgets what is too old.
-    pub fn tidy(&mut self, now: Second) {
+    pub fn prune(&mut self, now: Second) {
         self.known = self.known.split_off(&(now.saturating_sub(HISTORY_SECONDS), NodeId([0; 32])));
-        self.routes.retain(|Route(records)| {
-            records.retain(|(_, record)| record.last_used() + KEPT_FOR >= now);
+        self.routes.retain(|RouteEntry(records)| {
+            records.retain(|(_, record)| record.last_used() + ROUTE_RETENTION >= now);
             !records.is_empty()
         });
     }
 
     /// Returns the usual routes that `release` has not served, the most important first.
     pub fn unserved(&self, release: ReleaseId) -> Vec<&str> {
-        let lacks = |route: &Route| {
-            route.before(release).served >= USUAL_FROM
-                && route.with(release).is_none_or(|own| own.total.served == 0)
+        let is_unserved = |route: &RouteEntry| {
+            route.total_of_other_releases(release).served >= COMMON_SUCCESSES_MIN
+                && route.record_for(release).is_none_or(|own| own.total.served == 0)
         };
         let mut names = Vec::from_iter(
-            self.routes.iter().filter(|(_, route)| lacks(route)).map(|(name, _)| name),
+            self.routes.iter().filter(|(_, route)| is_unserved(route)).map(|(name, _)| name),
         );
         names.sort_by_cached_key(|name| self.routes.rank(name));
         names
     }
 
     /// Returns words such as ". Most often: POST /cart, GET /" for `release`, or for all; none if no route has failed lately.
-    pub fn most_failing(&self, now: Second, release: Option<ReleaseId>) -> String {
-        let failures = |Route(records): &Route| {
+    pub fn describe_most_failing(&self, now: Second, release: Option<ReleaseId>) -> String {
+        let failures = |RouteEntry(records): &RouteEntry| {
             let chosen =
                 records.iter().filter(|(own, _)| release.is_none_or(|wanted| wanted == *own));
             chosen
                 .map(|(_, record)| record.tally_since(now.saturating_sub(FAILING_SECONDS)))
-                .fold(Tally::default(), Tally::plus)
+                .fold(RequestTally::default(), RequestTally::plus)
                 .failed
         };
         let mut all = Vec::from_iter(

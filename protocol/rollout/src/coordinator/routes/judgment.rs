@@ -1,38 +1,38 @@
 //! Whether a route that has worked, and now only fails, speaks against a release. `docs/decisions/0022-routes.md` gives the reasons.
 
-use super::history::{KNOWN_FROM, Route, RouteHistory};
-use super::streak::{Record, Sample, Tally};
-use crate::coordinator::errors::history::{RequestHistory, Second};
-use crate::coordinator::errors::statistics::Certainty;
-use crate::coordinator::errors::symptom::Symptom;
+use super::history::{KNOWN_SUCCESSES_MIN, RouteEntry, RouteHistory};
+use super::streak::{RequestTally, RouteRecord, RouteSample};
+use crate::coordinator::request_errors::history::{RequestHistory, Second};
+use crate::coordinator::request_errors::statistics::Certainty;
+use crate::coordinator::request_errors::symptom::Symptom;
 use baton_base::id::{NodeId, ReleaseId};
 use baton_base::mutant::{self, Mutant};
 
 /// Chances of a streak up to which it is a doubt, a suspicion, and no accident.
-const DOUBTFUL: f64 = 0.2;
-const SUSPECT: f64 = 0.01;
-const CERTAIN: f64 = 0.001;
+const DOUBTFUL_P_MAX: f64 = 0.2;
+const SUSPECT_P_MAX: f64 = 0.01;
+const CERTAIN_P_MAX: f64 = 0.001;
 
 /// Seconds with failures from which a streak is suspect; certain beside the previous release; and certain without it.
-pub(in crate::coordinator) const SUSPECT_FROM: usize = 3;
-const CERTAIN_FROM: usize = 4;
-pub(in crate::coordinator) const CERTAIN_ALONE_FROM: usize = 8;
+pub(in crate::coordinator) const SUSPECT_STREAK_MIN: usize = 3;
+const CERTAIN_STREAK_MIN: usize = 4;
+pub(in crate::coordinator) const CERTAIN_ALONE_STREAK_MIN: usize = 8;
 
 /// Seconds around a streak in which the other routes show an outage.
-const AROUND: u64 = 1;
+const OUTAGE_MARGIN_SECONDS: u64 = 1;
 
 /// Weight of one failing route, or of the failing visits of the real site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Case {
+pub struct StreakAssessment {
     /// Result.
     pub certainty: Certainty,
     /// Evidence from the previous release.
-    pub control: Control,
+    pub control: ControlResult,
 }
 
 /// Answers of the previous release to the same requests, since the new one has begun to fail them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Control {
+pub enum ControlResult {
     /// No success lies between two of those failures.
     #[default]
     Missing,
@@ -44,14 +44,14 @@ pub enum Control {
 #[derive(Clone, Debug)]
 pub struct BrokenRoute {
     /// Weight of the failures.
-    pub case: Case,
+    pub assessment: StreakAssessment,
     /// Second and server of the last one.
-    pub last: (Second, NodeId),
+    pub last_failure: (Second, NodeId),
     is_unserved: bool,
     route: String,
     failed: u32,
     has_hung: bool,
-    before: Tally,
+    before: RequestTally,
 }
 
 /// Question to the routes of a group.
@@ -67,37 +67,40 @@ pub struct RouteComparison<'a> {
     pub from: Second,
 }
 
-impl Case {
+impl StreakAssessment {
     /// Weighs failures in `length` seconds, which have this `chance`, and between which the previous release has had `successes`.
-    pub(in crate::coordinator) fn of(
+    pub(in crate::coordinator) fn new(
         length: usize,
         chance: f64,
         successes: usize,
         is_alone: bool,
     ) -> Self {
         let needed = match successes {
-            2.. => CERTAIN_FROM,
+            2.. => CERTAIN_STREAK_MIN,
             0 if !is_alone => usize::MAX,
-            _ => CERTAIN_ALONE_FROM,
+            _ => CERTAIN_ALONE_STREAK_MIN,
         };
         let certainty = match chance {
-            ..=CERTAIN if length >= needed => Certainty::Worse,
-            ..=SUSPECT if length >= SUSPECT_FROM => Certainty::Suspect,
-            ..=DOUBTFUL => Certainty::Doubtful,
+            ..=CERTAIN_P_MAX if length >= needed => Certainty::Worse,
+            ..=SUSPECT_P_MAX if length >= SUSPECT_STREAK_MIN => Certainty::Suspect,
+            ..=DOUBTFUL_P_MAX => Certainty::Doubtful,
             _ => Certainty::Alike,
         };
-        Self { certainty, control: if successes > 0 { Control::Works } else { Control::Missing } }
+        Self {
+            certainty,
+            control: if successes > 0 { ControlResult::Works } else { ControlResult::Missing },
+        }
     }
 }
 
 impl BrokenRoute {
     /// Whether the release has failed the route from its first request on. A single user who leaves is no sign of that.
     pub fn has_never_worked(&self) -> bool {
-        self.is_unserved && (!self.has_hung || self.case.certainty >= Certainty::Suspect)
+        self.is_unserved && (!self.has_hung || self.assessment.certainty >= Certainty::Suspect)
     }
 
     /// Describes the failures. `new` names the release, and `old` the previous one while that has users.
-    pub fn in_words(&self, new: &str, old: Option<&str>) -> String {
+    pub fn describe(&self, new: &str, old: Option<&str>) -> String {
         let Self { route, failed, before, .. } = self;
         let requests = if *failed == 1 {
             "the last request".to_owned()
@@ -105,12 +108,12 @@ impl BrokenRoute {
             format!("{failed} requests in a row")
         };
         let hangs = if self.has_hung {
-            format!(", counting {}", Symptom::Unanswered.in_words())
+            format!(", counting {}", Symptom::Unanswered.description())
         } else {
             String::new()
         };
         let meanwhile = old
-            .filter(|_| self.case.control == Control::Works)
+            .filter(|_| self.assessment.control == ControlResult::Works)
             .map(|old| format!(", and {old} still serves it"))
             .unwrap_or_default();
         let all = before.served.saturating_add(before.failed);
@@ -122,56 +125,63 @@ impl BrokenRoute {
 }
 
 impl RouteComparison<'_> {
-    /// Returns the worst of the broken routes that `matter`.
-    pub fn worst(self, matter: impl Fn(&BrokenRoute) -> bool) -> Option<BrokenRoute> {
+    /// Returns the worst of the broken routes that `is_relevant`.
+    pub fn worst(self, is_relevant: impl Fn(&BrokenRoute) -> bool) -> Option<BrokenRoute> {
         let routes =
             || self.history.routes.routes.iter().filter(|_| !mutant::active(Mutant::RoutesIgnored));
-        routes().find(|(_, route)| route.with(self.release).is_some_and(|own| own.is_failing()))?;
+        routes().find(|(_, route)| {
+            route.record_for(self.release).is_some_and(|own| own.is_failing())
+        })?;
         // Among many routes that fail now and then, one will have a streak.
         let flaky = routes().filter(|(_, route)| self.past(route).failed > 0).count();
         let broken =
             routes().filter_map(|(name, route)| self.judge(name, route, 1.0 + flaky as f64));
-        broken.filter(matter).max_by_key(|broken| (broken.case, broken.failed))
+        broken.filter(is_relevant).max_by_key(|broken| (broken.assessment, broken.failed))
     }
 
-    fn past(self, route: &Route) -> Tally {
-        if self.previous.is_some() { route.before(self.release) } else { route.while_working() }
+    fn past(self, route: &RouteEntry) -> RequestTally {
+        if self.previous.is_some() {
+            route.total_of_other_releases(self.release)
+        } else {
+            route.while_working()
+        }
     }
 
-    fn judge(self, name: &str, route: &Route, candidates: f64) -> Option<BrokenRoute> {
+    fn judge(self, name: &str, route: &RouteEntry, candidates: f64) -> Option<BrokenRoute> {
         let (own, before) =
-            (route.with(self.release).filter(|own| own.is_failing())?, self.past(route));
+            (route.record_for(self.release).filter(|own| own.is_failing())?, self.past(route));
         let is_fair = !mutant::active(Mutant::SharedRouteBlamed);
-        let old = self.previous.and_then(|previous| route.with(previous)).filter(|_| is_fair);
+        let old = self.previous.and_then(|previous| route.record_for(previous)).filter(|_| is_fair);
         let streak = Vec::from_iter(own.streak(self.from));
         let (first, last) = (streak.last()?, streak.first()?);
         let is_alone = self
             .previous
             .and_then(|previous| self.history.last_second(previous))
-            .is_none_or(|left| left + AROUND < last.at);
+            .is_none_or(|left| left + OUTAGE_MARGIN_SECONDS < last.at);
         // A single failure just before the previous release has left may be chance, and no success can follow it.
-        let is_shared = |old: &Record| {
-            old.fails_alike(first.at) && (!is_alone || old.streak(0).nth(1).is_some())
+        let is_shared = |old: &RouteRecord| {
+            old.shares_failures(first.at) && (!is_alone || old.streak(0).nth(1).is_some())
         };
-        if before.served < KNOWN_FROM || old.is_some_and(is_shared) {
+        if before.served < KNOWN_SUCCESSES_MIN || old.is_some_and(is_shared) {
             return None;
         }
         let failed = own.tally_since(first.at).failed;
         // A streak that follows successes could have begun after any of them.
         let tries = candidates * (1.0 + f64::from(own.total.served));
         let chance = |length, floor| tries * before.chance_of_streak(length, floor);
-        if chance(streak.len(), 0.0) > DOUBTFUL {
+        if chance(streak.len(), 0.0) > DOUBTFUL_P_MAX {
             return None;
         }
-        let beside =
-            old.map_or(0.0, |old| old.tally_since(first.at.saturating_sub(AROUND)).share());
-        let floor = self.history.routes.other_causes(&streak).max(beside);
-        let is_warm = |sample: &Sample| {
+        let beside = old.map_or(0.0, |old| {
+            old.tally_since(first.at.saturating_sub(OUTAGE_MARGIN_SECONDS)).failure_rate()
+        });
+        let floor = self.history.routes.background_failure_rate(&streak).max(beside);
+        let is_warm = |sample: &RouteSample| {
             sample.at
-                >= self.history.warm_from(
+                >= self.history.warmup_end(
                     (sample.node, self.release),
                     self.from,
-                    Symptom::Unanswered.excused_for(),
+                    Symptom::Unanswered.warmup_seconds(),
                 )
         };
         let length = streak.iter().filter(|sample| !sample.has_hung || is_warm(sample)).count();
@@ -181,10 +191,10 @@ impl RouteComparison<'_> {
             length
         };
         // The hangs of a cold instance can only raise a doubt.
-        let case = Case::of(length, chance(length.max(1), floor), successes, is_alone);
+        let case = StreakAssessment::new(length, chance(length.max(1), floor), successes, is_alone);
         (case.certainty > Certainty::Alike).then(|| BrokenRoute {
-            case,
-            last: (last.at, last.node),
+            assessment: case,
+            last_failure: (last.at, last.node),
             is_unserved: own.total.served == 0,
             route: name.to_owned(),
             failed,
@@ -197,11 +207,11 @@ impl RouteComparison<'_> {
 impl RouteHistory {
     /// Returns the share of failures that an outage or a bad server explains: that of the other requests in the seconds of a streak,
     /// or that of its servers at any time.
-    fn other_causes(&self, streak: &[&Sample]) -> f64 {
-        let mut sums = [Tally::default(); 2];
+    fn background_failure_rate(&self, streak: &[&RouteSample]) -> f64 {
+        let mut sums = [RequestTally::default(); 2];
         for ((second, node), tally) in &self.known {
             let chosen = [
-                streak.iter().any(|sample| sample.at.abs_diff(*second) <= AROUND),
+                streak.iter().any(|sample| sample.at.abs_diff(*second) <= OUTAGE_MARGIN_SECONDS),
                 streak.iter().any(|sample| sample.node == *node),
             ];
             sums.iter_mut()
@@ -209,10 +219,15 @@ impl RouteHistory {
                 .filter(|(_, is_chosen)| *is_chosen)
                 .for_each(|(sum, _)| *sum = sum.plus(*tally));
         }
-        let own =
-            streak.iter().map(|sample| sample.tally).fold(Tally::default(), Tally::plus).failed;
+        let own = streak
+            .iter()
+            .map(|sample| sample.tally)
+            .fold(RequestTally::default(), RequestTally::plus)
+            .failed;
         sums.into_iter()
-            .map(|sum| Tally { failed: sum.failed.saturating_sub(own), ..sum }.share())
+            .map(|sum| {
+                RequestTally { failed: sum.failed.saturating_sub(own), ..sum }.failure_rate()
+            })
             .fold(0.0, f64::max)
     }
 }

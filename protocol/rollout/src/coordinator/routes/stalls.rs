@@ -2,38 +2,38 @@
 
 use std::collections::BTreeMap;
 
-use crate::coordinator::errors::history::{CounterId, HISTORY_SECONDS, Second};
+use crate::coordinator::request_errors::history::{CounterId, HISTORY_SECONDS, Second};
 use baton_base::id::ReleaseId;
 
 /// Seconds for which a reading holds.
-const FRESH_FOR: u64 = 3;
+const SAMPLE_TTL: u64 = 3;
 
 /// Waiting requests of one group.
 #[derive(Debug, Default)]
-pub struct Stalls {
-    present: BTreeMap<CounterId, (Second, Option<ReleaseId>, u32)>,
+pub struct StalledRequests {
+    current: BTreeMap<CounterId, (Second, Option<ReleaseId>, u32)>,
     /// Number in the whole group, in each second.
     totals: BTreeMap<Second, u32>,
 }
 
-impl Stalls {
-    pub(in crate::coordinator) fn read(
+impl StalledRequests {
+    pub(in crate::coordinator) fn record_sample(
         &mut self,
         now: Second,
         id: CounterId,
         release: Option<ReleaseId>,
         count: u32,
     ) {
-        self.present.insert(id, (now, release, count));
+        self.current.insert(id, (now, release, count));
         if !self.totals.contains_key(&now) {
-            self.present.retain(|_, (at, ..)| *at + FRESH_FOR >= now);
+            self.current.retain(|_, (at, ..)| *at + SAMPLE_TTL >= now);
             self.totals = self.totals.split_off(&now.saturating_sub(HISTORY_SECONDS));
             self.totals.insert(now, self.sum(|_| true));
         }
     }
 
     fn sum(&self, is_chosen: impl Fn(Option<ReleaseId>) -> bool) -> u32 {
-        self.present
+        self.current
             .values()
             .filter(|(_, release, _)| is_chosen(*release))
             .map(|(.., count)| *count)
@@ -42,7 +42,7 @@ impl Stalls {
 
     /// Returns the requests that wait for `release`, if they are far more than in the whole group before the second `from`, and else
     /// 0. Long polls only move from one release to the other. `None` if no balancer tells.
-    pub fn unusual(&self, release: ReleaseId, from: Second) -> Option<u32> {
+    pub fn unusual_count(&self, release: ReleaseId, from: Second) -> Option<u32> {
         let mut earlier = Vec::from_iter(
             self.totals.range(..=from.max(*self.totals.keys().next()?)).map(|(_, count)| *count),
         );

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::coordinator::errors::history::Second;
+use crate::coordinator::request_errors::history::Second;
 use baton_base::id::NodeId;
 
 /// Latest seconds with requests that are kept.
@@ -12,20 +12,20 @@ const SAMPLES_MAX: usize = 24;
 const TOTAL_MAX: u32 = 400;
 
 /// Seconds for which a single failure may be the beginning of an outage.
-const EXCUSES_FOR: u64 = 10;
+const OUTAGE_ONSET_SECONDS: u64 = 10;
 
 /// Numbers of requests.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::coordinator) struct Tally {
+pub(in crate::coordinator) struct RequestTally {
     pub(in crate::coordinator) served: u32,
     pub(in crate::coordinator) failed: u32,
 }
 
 /// Requests of one second. Failures come in clusters, so these are one piece of evidence.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::coordinator) struct Sample {
+pub(in crate::coordinator) struct RouteSample {
     pub(in crate::coordinator) at: Second,
-    pub(in crate::coordinator) tally: Tally,
+    pub(in crate::coordinator) tally: RequestTally,
     /// Server of the last one.
     pub(in crate::coordinator) node: NodeId,
     /// Whether all failures were hangs.
@@ -34,14 +34,14 @@ pub(in crate::coordinator) struct Sample {
 
 /// Results of a route with one release.
 #[derive(Clone, Debug, Default)]
-pub(in crate::coordinator) struct Record {
-    pub(in crate::coordinator) total: Tally,
+pub(in crate::coordinator) struct RouteRecord {
+    pub(in crate::coordinator) total: RequestTally,
     /// Total at the last success.
-    pub(super) while_working: Tally,
-    samples: VecDeque<Sample>,
+    pub(super) while_working: RequestTally,
+    samples: VecDeque<RouteSample>,
 }
 
-impl Tally {
+impl RequestTally {
     pub(super) fn plus(self, other: Self) -> Self {
         Self {
             served: self.served.saturating_add(other.served),
@@ -49,7 +49,7 @@ impl Tally {
         }
     }
 
-    pub(super) fn share(self) -> f64 {
+    pub(super) fn failure_rate(self) -> f64 {
         f64::from(self.failed) / (f64::from(self.failed) + f64::from(self.served)).max(1.0)
     }
 
@@ -64,18 +64,19 @@ impl Tally {
     }
 }
 
-impl Record {
-    pub(in crate::coordinator) fn add(&mut self, sample: Sample) {
+impl RouteRecord {
+    pub(in crate::coordinator) fn add(&mut self, sample: RouteSample) {
         self.total = self.total.plus(sample.tally);
         if self.total.served > TOTAL_MAX {
-            self.total = Tally { served: self.total.served / 2, failed: self.total.failed / 2 };
+            self.total =
+                RequestTally { served: self.total.served / 2, failed: self.total.failed / 2 };
         }
         if sample.tally.served > 0 {
             self.while_working = self.total;
         }
         match self.samples.back_mut().filter(|last| last.at == sample.at) {
             Some(last) => {
-                *last = Sample {
+                *last = RouteSample {
                     tally: last.tally.plus(sample.tally),
                     has_hung: last.has_hung && sample.has_hung,
                     ..sample
@@ -96,24 +97,29 @@ impl Record {
     }
 
     /// Whether this release shares failures that another one has had since the second `first`.
-    pub(in crate::coordinator) fn fails_alike(&self, first: Second) -> bool {
+    pub(in crate::coordinator) fn shares_failures(&self, first: Second) -> bool {
         self.streak(0).nth(1).is_some()
-            || self.streak(first.saturating_sub(EXCUSES_FOR)).next().is_some()
+            || self.streak(first.saturating_sub(OUTAGE_ONSET_SECONDS)).next().is_some()
     }
 
     /// Returns the seconds from `from` on, the latest first.
-    pub(in crate::coordinator) fn since(&self, from: Second) -> impl Iterator<Item = &Sample> {
+    pub(in crate::coordinator) fn since(&self, from: Second) -> impl Iterator<Item = &RouteSample> {
         self.samples.iter().rev().take_while(move |sample| sample.at >= from)
     }
 
     /// Returns those of them that come after the last success.
-    pub(in crate::coordinator) fn streak(&self, from: Second) -> impl Iterator<Item = &Sample> {
+    pub(in crate::coordinator) fn streak(
+        &self,
+        from: Second,
+    ) -> impl Iterator<Item = &RouteSample> {
         self.since(from).take_while(|sample| sample.tally.served == 0)
     }
 
     /// Returns the requests from the second `from` on.
-    pub(in crate::coordinator) fn tally_since(&self, from: Second) -> Tally {
-        self.since(from).map(|sample| sample.tally).fold(Tally::default(), Tally::plus)
+    pub(in crate::coordinator) fn tally_since(&self, from: Second) -> RequestTally {
+        self.since(from)
+            .map(|sample| sample.tally)
+            .fold(RequestTally::default(), RequestTally::plus)
     }
 
     /// Returns the seconds without a failure that lie between two others. Only these rule out an outage of that length.

@@ -1,19 +1,21 @@
 //! Routes on two servers, of which the second gets a new release after a minute.
 
 use super::judgment::RouteComparison;
-use crate::agent::requests::RequestCount;
-use crate::agent::routes::{Outcome, RouteCount};
-use crate::coordinator::errors::history::RequestHistory;
-use crate::coordinator::errors::statistics::Certainty::{self, Alike, Doubtful, Suspect, Worse};
+use crate::agent::request_counts::RequestCount;
+use crate::agent::routes::{RequestOutcome, RouteCount};
+use crate::coordinator::request_errors::history::RequestHistory;
+use crate::coordinator::request_errors::statistics::Certainty::{
+    self, Alike, Doubtful, Suspect, Worse,
+};
 use baton_base::id::{NodeId, ReleaseId};
 
 const RELEASES: [ReleaseId; 2] = [ReleaseId([1; 32]), ReleaseId([2; 32])];
 
 /// Plays one request for a route in each second, beside ten that work. The new release serves `S`, fails `F`, refuses `R`, or lets `H`
 /// hang; small letters are those of the old one.
-fn play(before: &str, course: &str) -> RequestHistory {
+fn simulate(before: &str, outcomes: &str) -> RequestHistory {
     let mut history = RequestHistory::default();
-    for (second, sign) in (0..).zip(format!("{before:.<60}{course}").chars()) {
+    for (second, sign) in (0..).zip(format!("{before:.<60}{outcomes}").chars()) {
         let instance =
             |number: u8| (NodeId([number; 32]), RELEASES[usize::from(number == 1 && second >= 60)]);
         for number in 0..2 {
@@ -21,14 +23,14 @@ fn play(before: &str, course: &str) -> RequestHistory {
             history.routes.add(
                 second,
                 instance(number),
-                &RouteCount { route: "GET /".into(), outcome: Outcome::Served, count: 5 },
+                &RouteCount { route: "GET /".into(), outcome: RequestOutcome::Served, count: 5 },
             );
         }
         let outcome = match sign.to_ascii_lowercase() {
-            's' => Outcome::Served,
-            'f' => Outcome::Error(500),
-            'r' => Outcome::Error(403),
-            'h' => Outcome::Hung,
+            's' => RequestOutcome::Served,
+            'f' => RequestOutcome::Error(500),
+            'r' => RequestOutcome::Error(403),
+            'h' => RequestOutcome::Hung,
             _ => continue,
         };
         history.routes.add(
@@ -40,19 +42,19 @@ fn play(before: &str, course: &str) -> RequestHistory {
     history
 }
 
-fn judged(before: &str, course: &str) -> Certainty {
+fn certainty_after(before: &str, outcomes: &str) -> Certainty {
     let comparison = RouteComparison {
-        history: &play(before, course),
+        history: &simulate(before, outcomes),
         previous: Some(RELEASES[0]),
         release: RELEASES[1],
         from: 60,
     };
-    comparison.worst(|_| true).map_or(Alike, |broken| broken.case.certainty)
+    comparison.worst(|_| true).map_or(Alike, |broken| broken.assessment.certainty)
 }
 
 #[test]
 fn a_few_failures_decide_if_the_old_release_serves_in_between() {
-    for (course, wanted) in [
+    for (outcomes, expected) in [
         ("F", Doubtful),
         ("F....R....", Doubtful),
         ("FFFS", Alike),
@@ -62,21 +64,26 @@ fn a_few_failures_decide_if_the_old_release_serves_in_between() {
         ("HsHsHH", Doubtful),
         ("....................HsHsHH", Worse),
     ] {
-        assert_eq!(judged("ssssssssss", course), wanted, "{course}");
+        assert_eq!(certainty_after("ssssssssss", outcomes), expected, "{outcomes}");
     }
 }
 
 #[test]
 fn unknown_and_flaky_routes_decide_nothing() {
     assert_eq!(
-        [judged("", "FFFFFFFF"), judged("rrrr", "FrFrFF"), judged("fsfsfsfs", "FsFsFF")],
+        [
+            certainty_after("", "FFFFFFFF"),
+            certainty_after("rrrr", "FrFrFF"),
+            certainty_after("fsfsfsfs", "FsFsFF")
+        ],
         [Alike, Alike, Doubtful]
     );
 }
 
 #[test]
-fn usual_routes_are_named_until_the_release_serves_them() {
-    let unserved = |before, course| play(before, course).routes.unserved(RELEASES[1]).concat();
+fn common_routes_are_listed_until_the_release_serves_them() {
+    let unserved =
+        |before, outcomes| simulate(before, outcomes).routes.unserved(RELEASES[1]).concat();
     assert_eq!(
         [unserved("sssss", "sF"), unserved("sssss", "S"), unserved("s", ".")],
         ["POST /pay", "", ""]
@@ -85,8 +92,8 @@ fn usual_routes_are_named_until_the_release_serves_them() {
 
 #[test]
 fn a_route_stays_broken_however_long_both_releases_have_failed_it() {
-    let history = &play("ssssssssssssssssssss", &"fF".repeat(500));
+    let history = &simulate("ssssssssssssssssssss", &"fF".repeat(500));
     let broken =
         RouteComparison { history, previous: None, release: RELEASES[1], from: 0 }.worst(|_| true);
-    assert_eq!(broken.map(|broken| broken.case.certainty), Some(Worse));
+    assert_eq!(broken.map(|broken| broken.assessment.certainty), Some(Worse));
 }

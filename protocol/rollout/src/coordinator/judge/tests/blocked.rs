@@ -4,93 +4,93 @@ use super::*;
 
 /// Operators would learn to ignore a warning that appears in every rollout.
 #[test]
-fn a_rollout_is_not_blocked_while_a_server_only_takes_its_time() {
-    let mut lead = Lead::new(8, "1");
-    lead.passes(2);
-    let [(first, _)] = lead.holders()[..] else { panic!("{:?}", lead.holders()) };
+fn rollout_is_not_blocked_by_a_server_that_is_merely_slow() {
+    let mut leader = TestLeader::new(8, "1");
+    leader.advance(2);
+    let [(first, _)] = leader.holders()[..] else { panic!("{:?}", leader.holders()) };
     let number = (1..=8).find(|number| node(*number) == first).unwrap();
-    lead.starts(number);
-    lead.passes(20);
-    assert_eq!(lead.rollout().phase, RolloutPhase::Forward, "it is starting");
-    lead.says(number, Condition::Settling, lead.mesh.new);
-    lead.passes(20);
-    assert_eq!(lead.rollout().phase, RolloutPhase::Forward, "min_healthy is not over");
-    lead.says(number, Condition::AwaitsBalancer, lead.mesh.new);
-    lead.passes(20);
+    leader.start_update(number);
+    leader.advance(20);
+    assert_eq!(leader.rollout().phase, RolloutPhase::Forward, "it is starting");
+    leader.set_service(number, ServiceCondition::Settling, leader.mesh.new_release);
+    leader.advance(20);
+    assert_eq!(leader.rollout().phase, RolloutPhase::Forward, "min_healthy is not over");
+    leader.set_service(number, ServiceCondition::AwaitsBalancer, leader.mesh.new_release);
+    leader.advance(20);
     assert!(
-        matches!(lead.rollout().phase, RolloutPhase::Blocked { .. }),
+        matches!(leader.rollout().phase, RolloutPhase::Blocked { .. }),
         "a person may have to help"
     );
-    lead.says(number, Condition::Settling, lead.mesh.new);
-    lead.passes(2);
-    assert_eq!(lead.rollout().phase, RolloutPhase::Forward);
+    leader.set_service(number, ServiceCondition::Settling, leader.mesh.new_release);
+    leader.advance(2);
+    assert_eq!(leader.rollout().phase, RolloutPhase::Forward);
 }
 
 #[test]
 fn a_busy_disk_blocks_a_rollout_only_after_minutes() {
     // Before the permit the server links the files, and with the permit it checks them.
     for is_staged in [false, true] {
-        let mut lead = Lead::new(2, "1");
-        lead.awaits_disk.insert(lead.mesh.new);
-        lead.gone.extend((!is_staged).then_some(lead.mesh.new));
-        lead.passes(290);
-        assert_eq!(lead.rollout().phase, RolloutPhase::Forward);
-        assert_eq!(lead.holders().len(), usize::from(is_staged));
-        lead.passes(20);
-        let RolloutPhase::Blocked { reason, .. } = &lead.rollout().phase else {
-            panic!("{:?}", lead.rollout())
+        let mut leader = TestLeader::new(2, "1");
+        leader.awaits_disk.insert(leader.mesh.new_release);
+        leader.deleted_releases.extend((!is_staged).then_some(leader.mesh.new_release));
+        leader.advance(290);
+        assert_eq!(leader.rollout().phase, RolloutPhase::Forward);
+        assert_eq!(leader.holders().len(), usize::from(is_staged));
+        leader.advance(20);
+        let RolloutPhase::Blocked { reason, .. } = &leader.rollout().phase else {
+            panic!("{:?}", leader.rollout())
         };
         assert!(reason.contains("being written or checked on n2; n1"), "{reason}");
     }
 }
 
 #[test]
-fn a_transfer_gets_its_ten_seconds_after_the_work_of_a_disk() {
-    let mut lead = Lead::new(2, "1");
-    lead.awaits_disk.insert(lead.mesh.new);
-    lead.gone.insert(lead.mesh.new);
-    lead.passes(30);
-    lead.awaits_disk.clear();
-    lead.passes(8);
-    assert_eq!(lead.rollout().phase, RolloutPhase::Forward);
-    lead.passes(5);
-    assert!(matches!(lead.rollout().phase, RolloutPhase::Blocked { .. }));
+fn progress_timeout_restarts_after_disk_work() {
+    let mut leader = TestLeader::new(2, "1");
+    leader.awaits_disk.insert(leader.mesh.new_release);
+    leader.deleted_releases.insert(leader.mesh.new_release);
+    leader.advance(30);
+    leader.awaits_disk.clear();
+    leader.advance(8);
+    assert_eq!(leader.rollout().phase, RolloutPhase::Forward);
+    leader.advance(5);
+    assert!(matches!(leader.rollout().phase, RolloutPhase::Blocked { .. }));
 }
 
 /// The permit could never close: the balancer does not send to this server.
 #[test]
-fn a_server_that_the_balancer_does_not_have_gets_no_permit_and_is_named_with_what_adds_it() {
-    let mut lead = Lead::new(4, "1");
-    let (group, incarnation) = (lead.mesh.group.clone(), Incarnation(1));
-    lead.mesh.ok(1, Command::WatchBalancer { group, on: true, incarnation });
-    lead.listed = Some(vec![1, 2, 3]);
-    lead.handle(Input::Changed { roster: false });
-    lead.passes(15);
-    assert_eq!(lead.holders(), []);
-    let RolloutPhase::Blocked { reason, .. } = &lead.rollout().phase else {
-        panic!("{:?}", lead.rollout())
+fn server_missing_from_the_balancer_gets_no_permit_and_the_fix_is_named() {
+    let mut leader = TestLeader::new(4, "1");
+    let (group, incarnation) = (leader.mesh.group.clone(), Incarnation(1));
+    leader.mesh.submit_ok(1, ClusterCommand::WatchBalancer { group, on: true, incarnation });
+    leader.balancer_servers = Some(vec![1, 2, 3]);
+    leader.handle(Input::Changed { roster: false });
+    leader.advance(15);
+    assert_eq!(leader.holders(), []);
+    let RolloutPhase::Blocked { reason, .. } = &leader.rollout().phase else {
+        panic!("{:?}", leader.rollout())
     };
     assert!(reason.contains("no server n4; to add it, on n1: baton lb haproxy -g web"), "{reason}");
-    lead.listed = Some(vec![1, 2, 3, 4]);
-    lead.passes(2);
-    assert_eq!(lead.holders().len(), 1, "it goes on by itself");
+    leader.balancer_servers = Some(vec![1, 2, 3, 4]);
+    leader.advance(2);
+    assert_eq!(leader.holders().len(), 1, "it goes on by itself");
 }
 
 #[test]
-fn a_way_back_that_is_blocked_says_by_whom() {
-    let mut lead = Lead::new(8, "1");
-    lead.passes(2);
-    let [(lost, _)] = lead.holders()[..] else { panic!("{:?}", lead.holders()) };
+fn blocked_rollback_names_the_blocking_holder() {
+    let mut leader = TestLeader::new(8, "1");
+    leader.advance(2);
+    let [(lost, _)] = leader.holders()[..] else { panic!("{:?}", leader.holders()) };
     let number = (1..=8).find(|number| node(*number) == lost).unwrap();
-    lead.mesh.begin(number).unwrap();
-    lead.silent.insert(lost);
-    let (group, rollout, person) = (lead.mesh.group.clone(), lead.mesh.rollout, String::new());
-    let order = Order::Rollback;
-    lead.mesh.ok(1, Command::Steer { group, rollout, stage: 0, order, person });
-    lead.handle(Input::Changed { roster: true });
-    lead.passes(15);
-    let RolloutPhase::Blocked { reason, back } = &lead.rollout().phase else {
-        panic!("{:?}", lead.rollout())
+    leader.mesh.begin(number).unwrap();
+    leader.unreachable.insert(lost);
+    let (group, rollout, person) = (leader.mesh.group.clone(), leader.mesh.rollout, String::new());
+    let order = RolloutOperation::Rollback;
+    leader.mesh.submit_ok(1, ClusterCommand::Steer { group, rollout, stage: 0, order, person });
+    leader.handle(Input::Changed { roster: true });
+    leader.advance(15);
+    let RolloutPhase::Blocked { reason, back } = &leader.rollout().phase else {
+        panic!("{:?}", leader.rollout())
     };
     assert!(reason.contains(&format!("n{number} holds permit")), "{reason}");
     assert!(reason.contains("--fenced --reason"), "a command that can be typed: {reason}");
@@ -98,28 +98,32 @@ fn a_way_back_that_is_blocked_says_by_whom() {
 }
 
 #[test]
-fn what_blocks_a_rollout_is_a_node_that_is_there_twice_also_where_one_of_the_two_serves() {
-    let mut lead = Lead::new(4, "1");
+fn duplicated_node_is_named_as_blocker_even_if_one_copy_serves() {
+    let mut leader = TestLeader::new(4, "1");
     for number in 2..=4 {
-        lead.says(number, Condition::Dead { reason: String::new() }, lead.old());
+        leader.set_service(
+            number,
+            ServiceCondition::Dead { reason: String::new() },
+            leader.stable_release(),
+        );
     }
-    lead.mesh.ok(1, Command::Live { incarnation: Incarnation(2) });
-    lead.handle(Input::Changed { roster: true });
-    lead.passes(2);
+    leader.mesh.submit_ok(1, ClusterCommand::Live { incarnation: Incarnation(2) });
+    leader.handle(Input::Changed { roster: true });
+    leader.advance(2);
     for number in 2..=4 {
-        lead.says(number, Condition::Available, lead.mesh.new);
-        if lead.holders().iter().any(|(holder, _)| *holder == node(number)) {
-            lead.arrives(number);
+        leader.set_service(number, ServiceCondition::Available, leader.mesh.new_release);
+        if leader.holders().iter().any(|(holder, _)| *holder == node(number)) {
+            leader.complete_update(number);
         }
-        lead.passes(2);
+        leader.advance(2);
     }
     for _ in 0..20 {
-        lead.passes(1); // from the older incarnation
-        let young = Report { incarnation: Incarnation(2), ..lead.report(node(1)) };
-        lead.handle(Input::Report(node(1), young));
+        leader.advance(1); // from the older incarnation
+        let young = HealthReport { incarnation: Incarnation(2), ..leader.report(node(1)) };
+        leader.handle(Input::Report(node(1), young));
     }
-    let RolloutPhase::Blocked { reason, .. } = &lead.rollout().phase else {
-        panic!("{:?}", lead.rollout())
+    let RolloutPhase::Blocked { reason, .. } = &leader.rollout().phase else {
+        panic!("{:?}", leader.rollout())
     };
     assert!(reason.starts_with("n1 is there twice"), "{reason}");
 }

@@ -1,0 +1,151 @@
+//! Failed probes of a service that was ready: whether it leaves its balancers (rules Shared failure and Last server of `docs/safety.md`).
+
+use core::time::Duration;
+
+use crate::agent::report::{CrashReport, FailureExtent};
+use crate::agent::service::{InstanceProcess, ProbeFailure, ServiceEvent};
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::mutant::{self, Mutant};
+use baton_base::text;
+use baton_base::time::Instant;
+
+use super::output::BalancerInstruction;
+use super::withdrawal::ServiceUsage;
+use super::{ControllerContext, ServiceController};
+
+/// Time for which a service waits for the leader's word. The other servers probe once a second by default, and report at once.
+pub(crate) const SHARED_FAILURE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Results of the probes of one process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum ProbeState {
+    /// The process has passed no probe.
+    #[default]
+    NeverReady,
+    /// The last probe has passed.
+    Healthy,
+    /// The process was ready, and takes no connections now.
+    Closed,
+    /// The probe fails. Without the leader's word, the service leaves its balancers at this time.
+    Leaving { at: Instant },
+    /// The probe fails, and the leader has said that most others do, or that no other has users. That holds until a leader
+    /// says otherwise, because an election must not take the whole group out.
+    Shared,
+}
+
+impl ProbeState {
+    pub(super) fn observe(&mut self, now: Instant, event: &ServiceEvent) {
+        *self = match (event, *self) {
+            (ServiceEvent::Probed(Ok(())), _) => Self::Healthy,
+            (ServiceEvent::Probed(Err(_)), Self::NeverReady)
+                if !mutant::active(Mutant::UnreadyKeptIn) =>
+            {
+                return;
+            }
+            (
+                ServiceEvent::Probed(Err(ProbeFailure::Closed(_) | ProbeFailure::ShuttingDown)),
+                _,
+            ) => Self::Closed,
+            (ServiceEvent::Probed(Err(_)), Self::Healthy) => {
+                Self::Leaving { at: now.after(SHARED_FAILURE_TIMEOUT) }
+            }
+            (ServiceEvent::Probed(Err(_)), Self::Closed | Self::NeverReady) => {
+                Self::Leaving { at: now }
+            }
+            (
+                ServiceEvent::Started { .. }
+                | ServiceEvent::Ending { .. }
+                | ServiceEvent::Exited { .. }
+                | ServiceEvent::GivenUp { .. }
+                | ServiceEvent::SwitchedOff { .. }
+                | ServiceEvent::Retired,
+                _,
+            ) => Self::NeverReady,
+            _ => return,
+        };
+    }
+
+    /// Returns when the wait for the leader's word ends.
+    pub(super) fn due(self) -> Option<Instant> {
+        let Self::Leaving { at } = self else { return None };
+        Some(at)
+    }
+}
+
+impl ServiceController {
+    /// Handles the leader's word on whether the service stays in the balancers although it fails its probe.
+    pub fn on_shared_failure(&mut self, context: ControllerContext<'_>, stays: bool) {
+        self.active.probe_state = match (self.active.probe_state, stays) {
+            (ProbeState::Leaving { .. }, true) => ProbeState::Shared,
+            // The dependency may be back, and this service's next probe pass.
+            (ProbeState::Shared, false) => {
+                ProbeState::Leaving { at: context.now.after(SHARED_FAILURE_TIMEOUT) }
+            }
+            (probe_state, _) => probe_state,
+        };
+        self.advance(context);
+    }
+
+    /// Tells the balancers about a process that runs and fails its probe.
+    pub(super) fn follow_probe_failure(&mut self, context: ControllerContext<'_>, reason: String) {
+        let may_wait =
+            self.assignment.shares_failures && self.active.is_instructed(&BalancerInstruction::Up);
+        let is_last =
+            self.assignment.is_last_server && !self.spare.is_instructed(&BalancerInstruction::Up);
+        let balance = match self.active.probe_state {
+            ProbeState::Leaving { .. } | ProbeState::Shared if is_last => BalancerInstruction::Up,
+            ProbeState::Shared if !mutant::active(Mutant::SharedFailureTakesOut) => {
+                BalancerInstruction::Up
+            }
+            ProbeState::Leaving { at: due } if context.now < due && may_wait => return,
+            _ => BalancerInstruction::Down { reason },
+        };
+        self.instruct_balancer(context.now, context.round, balance);
+    }
+
+    /// Tells the balancers if a new instance fails after it has got users. Files have had them without any probe.
+    pub(super) fn follow_relapse(&mut self, context: ControllerContext<'_>) {
+        let had_users = self.active.probe_state != ProbeState::NeverReady
+            || self.target_spec(context.release_manager).is_some_and(|it| it.is_files);
+        let is_undrained = matches!(
+            self.active.instruction,
+            Some((BalancerInstruction::Up | BalancerInstruction::Down { .. }, _))
+        );
+        if had_users && is_undrained && self.active.process.is_failing() {
+            self.follow_readiness(context);
+        }
+    }
+
+    pub(super) fn failing(&self) -> Option<FailureExtent> {
+        if self.usage != ServiceUsage::InUse || !self.state.should_run() || self.is_shutting_down {
+            return None;
+        }
+        match (&self.active.process, self.active.probe_state) {
+            (InstanceProcess::Running { .. }, ProbeState::Leaving { .. } | ProbeState::Shared) => {
+                Some(FailureExtent::Partly)
+            }
+            (
+                InstanceProcess::Running { unready: Some(_), .. }
+                | InstanceProcess::Stopped { reason: Some(_) },
+                _,
+            ) => Some(FailureExtent::Wholly),
+            _ => None,
+        }
+    }
+
+    /// Counts an end of the active process that nobody has asked for. In maintenance, a person may have.
+    pub(super) fn count_crash(&mut self, event: &ServiceEvent) {
+        if let ServiceEvent::Crashed { reason } | ServiceEvent::Exited { reason } = event
+            && let InstanceProcess::Running { release, .. } = self.active.process
+            && self.state.should_run()
+            && self.usage == ServiceUsage::InUse
+        {
+            let count = self.crashes.as_ref().map_or(0, |it| it.count).saturating_add(1);
+            self.crashes = Some(CrashReport {
+                count,
+                release,
+                reason: text::shorten(reason, REASON_BYTES_MAX),
+            });
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! Beginning under a permit that concerns the whole server: for maintenance, and for a task.
+//!
+//! ```text
+//! Idle → Asking → Recording → Begun
+//! ```
+//! The holder asks the log whether the permit still stands, and begins only if the answer comes in time (rule Two steps of
+//! `docs/safety.md`). For maintenance, the answer must be on disk first.
+
+use std::collections::VecDeque;
+
+use crate::agent::controller::permit::{BEGIN_TIMEOUT, ECHO_TIMEOUT, REJECTION_BACKOFF};
+use crate::agent::controller::timing::REPEAT_INTERVAL;
+use crate::cluster::command::{CloseProof, ClusterCommand};
+use crate::cluster::permit::PermitPhase;
+use baton_base::backoff::Backoff;
+use baton_base::failpoint::{self, Failpoint};
+use baton_base::id::{Incarnation, Nonce, PermitId};
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+
+/// Outputs of a holder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum HolderOutput {
+    /// Permit under which the holder has begun, or may have. Answered by [`PermitHandshake::on_persisted`].
+    Persist(Option<PermitId>),
+    /// Command for the leader. It may be lost or refused silently, and is repeated.
+    Propose(ClusterCommand),
+}
+
+#[derive(Clone, Debug)]
+enum State {
+    /// The holder has nothing to ask.
+    Idle,
+    /// The holder asks the log whether it may begin.
+    Requesting {
+        /// Time of the first request under this permit.
+        first: Instant,
+        /// Time of the first request with the present nonce.
+        since: Instant,
+        retry_at: Instant,
+        rejections: Backoff,
+    },
+    /// The permit is on its way to the disk.
+    Recording { requested_at: Instant },
+    /// The holder may act.
+    Begun,
+}
+
+/// Progress from the grant of a permit to the first step under it.
+#[derive(Debug)]
+pub(super) struct PermitHandshake {
+    state: State,
+    /// Whether the disk must have the permit before the first step.
+    has_journal: bool,
+    /// Permit under which the holder has begun, or may have.
+    journal: Option<PermitId>,
+    /// Nonce of the last request.
+    nonce: Nonce,
+    handed_back: Option<PermitId>,
+    /// Permit that an earlier incarnation has begun. The log forgets that with the next `Begin`, and a restored disk has no journal.
+    inherited: Option<PermitId>,
+    repeat_at: Instant,
+    /// Number of journals that are not on disk yet.
+    writes: u32,
+    outputs: VecDeque<HolderOutput>,
+}
+
+impl PermitHandshake {
+    /// Continues from the journal on the disk. Requests have higher numbers than `nonce`.
+    pub(super) fn new(journal: Option<PermitId>, nonce: Nonce) -> Self {
+        Self {
+            state: State::Idle,
+            has_journal: true,
+            journal,
+            nonce,
+            handed_back: None,
+            inherited: None,
+            repeat_at: Instant::ZERO,
+            writes: 0,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Begins without a journal. For work that a restarted daemon never begins again, the log is enough.
+    pub(super) fn without_journal(nonce: Nonce) -> Self {
+        Self { has_journal: false, ..Self::new(None, nonce) }
+    }
+
+    /// Returns the permit under which the holder has begun, or may have, by its disk.
+    pub(super) fn journal(&self) -> Option<PermitId> {
+        self.journal
+    }
+
+    /// Returns whether the log has shown that an earlier incarnation has begun under `permit`.
+    pub(super) fn inherits(&self, permit: PermitId) -> bool {
+        self.inherited == Some(permit)
+    }
+
+    /// Returns whether the holder may act.
+    pub(super) fn has_begun(&self) -> bool {
+        matches!(self.state, State::Begun)
+    }
+
+    /// Ends the requests. The next one begins anew.
+    pub(super) fn stop(&mut self) {
+        self.state = State::Idle;
+    }
+
+    /// Clears the journal of a permit that is closed.
+    pub(super) fn forget_closed(&mut self, open: Option<PermitId>) {
+        if self.journal.is_some() && self.journal != open {
+            failpoint::reach(Failpoint::MaintenanceClosed);
+            self.record(None);
+        }
+    }
+
+    /// Takes every step that is due under an open permit.
+    pub(super) fn advance(
+        &mut self,
+        now: Instant,
+        incarnation: Incarnation,
+        permit: PermitId,
+        phase: PermitPhase,
+    ) {
+        if matches!(phase, PermitPhase::Begun { incarnation: begun, .. } if begun != incarnation) {
+            self.inherited = Some(permit);
+        }
+        if matches!(self.state, State::Idle) {
+            self.start_request(now, now, phase);
+        }
+        self.advance_request(now, incarnation, permit, phase);
+    }
+
+    /// Asks to begin, with a higher nonce than any before.
+    fn start_request(&mut self, now: Instant, first: Instant, phase: PermitPhase) {
+        let newest = match phase {
+            PermitPhase::Begun { nonce, .. } => nonce,
+            PermitPhase::Granted => Nonce::default(),
+        };
+        self.nonce = self.nonce.max(newest).next();
+        self.state =
+            State::Requesting { first, since: now, retry_at: now, rejections: REJECTION_BACKOFF };
+    }
+
+    fn advance_request(
+        &mut self,
+        now: Instant,
+        incarnation: Incarnation,
+        permit: PermitId,
+        phase: PermitPhase,
+    ) {
+        let State::Requesting { first, since, retry_at: again_at, rejections } = self.state else {
+            return;
+        };
+        let nonce = self.nonce;
+        // Once "never began" was proposed it must stay true, as the proposal may arrive late.
+        let handed_back = self.handed_back == Some(permit);
+        let is_late = now.since(first) >= BEGIN_TIMEOUT && self.is_untouched(permit);
+        if handed_back || is_late {
+            if now >= self.repeat_at {
+                self.repeat_at = now.after(REPEAT_INTERVAL);
+                self.handed_back = Some(permit);
+                let proof = CloseProof::NeverBegan;
+                self.propose(ClusterCommand::Close { permit, incarnation, proof });
+            }
+            return;
+        }
+        let in_time = now.since(since) <= ECHO_TIMEOUT || mutant::active(Mutant::LateEcho);
+        if in_time && phase == (PermitPhase::Begun { incarnation, nonce }) {
+            if !self.has_journal {
+                self.state = State::Begun;
+                return;
+            }
+            failpoint::reach(Failpoint::MaintenanceBegun);
+            // The disk must have this before the first step. Otherwise a restarted daemon could not know about it.
+            self.state = State::Recording { requested_at: since };
+            return self.record(Some(permit));
+        }
+        if !in_time {
+            self.start_request(now, first, phase);
+            return self.advance_request(now, incarnation, permit, phase);
+        }
+        if now >= again_at {
+            let retry_at = now.after(REPEAT_INTERVAL);
+            self.state = State::Requesting { first, since, retry_at, rejections };
+            self.propose(ClusterCommand::Begin { permit, incarnation, nonce });
+        }
+    }
+
+    /// Whether nothing was done under this permit. That an earlier incarnation has begun may mean that it has.
+    fn is_untouched(&self, permit: PermitId) -> bool {
+        !self.inherits(permit) && self.journal != Some(permit)
+    }
+
+    /// Repeats the request soon, as the leader rejected it.
+    pub(super) fn on_rejected(&mut self, now: Instant) {
+        if let State::Requesting { retry_at: again_at, rejections, .. } = &mut self.state {
+            *again_at = now.after(rejections.fail()).min(*again_at);
+        }
+    }
+
+    /// Continues once the oldest pending journal is on disk.
+    pub(super) fn on_persisted(&mut self, now: Instant) {
+        self.writes = self.writes.saturating_sub(1);
+        if let State::Recording { requested_at: asked_at } = self.state
+            && self.writes == 0
+        {
+            let is_late = now.since(asked_at) > ECHO_TIMEOUT && !mutant::active(Mutant::LateEcho);
+            self.state = if is_late { State::Idle } else { State::Begun };
+            failpoint::reach(Failpoint::MaintenanceRecorded);
+        }
+    }
+
+    /// Adds a command to the outputs.
+    pub(super) fn propose(&mut self, command: ClusterCommand) {
+        self.outputs.push_back(HolderOutput::Propose(command));
+    }
+
+    /// Returns the next output.
+    pub(super) fn poll_output(&mut self) -> Option<HolderOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// Returns when [`PermitHandshake::advance`] has something to do under `permit` without any input.
+    pub(super) fn poll_timeout(&self, permit: PermitId) -> Option<Instant> {
+        match self.state {
+            State::Requesting { .. } if self.handed_back == Some(permit) => Some(self.repeat_at),
+            State::Requesting { retry_at: again_at, .. } => Some(again_at),
+            State::Idle | State::Recording { .. } | State::Begun => None,
+        }
+    }
+
+    fn record(&mut self, journal: Option<PermitId>) {
+        self.journal = journal;
+        self.writes += 1;
+        self.outputs.push_back(HolderOutput::Persist(journal));
+    }
+}

@@ -1,0 +1,371 @@
+//! Servers that the balancer beside this node is to have for a group (rule Listing of `docs/safety.md`).
+
+use core::net::IpAddr;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::document::ports::slot_ports;
+use crate::cluster::group::{MemberState, Ports};
+use crate::slot::{SideBySide, Slot};
+use baton_base::backoff::Backoff;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId, NodeName};
+use baton_base::time::Instant;
+use baton_mesh::membership::NodeAddress;
+
+/// Time for which the wanted list must stay the same, so that servers which come together cost one reload.
+const DEBOUNCE_DELAY: Duration = Duration::from_secs(2);
+
+/// Longest wait for that calm.
+const DEBOUNCE_DELAY_MAX: Duration = Duration::from_secs(10);
+
+/// Pauses before a change that has failed is tried again.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(3600));
+
+/// Member of the group, as the log has it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListCandidate {
+    /// Id of the member.
+    pub node: NodeId,
+    /// Name of the member.
+    pub name: NodeName,
+    /// Addresses that the member has announced.
+    pub announced: Vec<NodeAddress>,
+    /// The one of them that the list is to have. At first, that is the one which it has, or else the first.
+    pub address: Option<NodeAddress>,
+    /// Ports that the member has announced.
+    pub ports: Ports,
+    /// Whether an operator or a token has named this group for the member.
+    pub is_admitted: bool,
+    /// Whether the service has been ready. A balancer sends to a new server before its first check.
+    pub has_served: bool,
+}
+
+/// Server in the balancer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerListEntry {
+    /// Id of the member.
+    pub node: NodeId,
+    /// Host as the member has announced it.
+    pub host: String,
+    /// Address of that host, if it is known.
+    pub ip: Option<IpAddr>,
+    /// Ports of the server.
+    pub ports: Ports,
+}
+
+/// Servers in the balancer, by name.
+pub type ServerList = BTreeMap<NodeName, ServerListEntry>;
+
+/// Reason why a member does not get into the list as it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServerListBlocker {
+    /// The member has joined the group by its own configuration alone.
+    NotAdmitted,
+    /// The member names a port that no server had when a person gave the list to this node.
+    OtherPort,
+    /// The member's key does not answer at its address.
+    Unproven,
+}
+
+impl ListCandidate {
+    /// Returns the members of a group; `None` if there is no such group. A server of `list` counts for as long as it is in the
+    /// mesh: after `baton unadopt`, it has left the group and still serves.
+    pub fn all(cluster: &ClusterState, name: &GroupName, list: &ServerList) -> Option<Vec<Self>> {
+        let group = cluster.groups().get(name)?;
+        let stays = |entry: &&ServerListEntry| {
+            !group.members.contains_key(&entry.node)
+                && !cluster.has_left(entry.node)
+                && !group.settings.edits.dismissed.contains(&entry.node)
+        };
+        let former = list.values().filter(stays).filter_map(|entry| {
+            let member = cluster.members().get(&entry.node)?;
+            Some(Self {
+                node: entry.node,
+                name: member.name.clone(),
+                announced: member.addresses.clone(),
+                address: None,
+                ports: entry.ports,
+                is_admitted: false,
+                has_served: true,
+            })
+        });
+        let members = group.members.iter().filter_map(|(node, membership)| {
+            let member = cluster.members().get(node)?;
+            Some(Self {
+                node: *node,
+                name: member.name.clone(),
+                announced: member.addresses.clone(),
+                address: None,
+                // A shared socket is one server to the balancer.
+                ports: Ports {
+                    side_by_side: membership
+                        .ports
+                        .side_by_side
+                        .filter(|_| membership.ports.has_second_port()),
+                    ..membership.ports
+                },
+                is_admitted: member.is_admitted_to(name),
+                has_served: membership.standing != MemberState::New,
+            })
+        });
+        let addressed = |candidate: Self| Self {
+            address: candidate
+                .announced
+                .get(candidate.listed_address_index(list).unwrap_or(0))
+                .cloned(),
+            ..candidate
+        };
+        Some(members.chain(former).map(addressed).collect())
+    }
+
+    /// Returns the place of the announced address that a list has for the member.
+    pub fn listed_address_index(&self, list: &ServerList) -> Option<usize> {
+        let entry = self.listed(list)?;
+        self.announced.iter().position(|it| host_of(it.as_str()) == entry.host)
+    }
+
+    /// Returns the host of the member's address.
+    pub fn host(&self) -> Option<&str> {
+        Some(host_of(self.address.as_ref()?.as_str()))
+    }
+
+    /// Returns the entry of the member, with the address to which its host leads.
+    pub fn entry(&self, ip: Option<IpAddr>) -> Option<ServerListEntry> {
+        Some(ServerListEntry {
+            node: self.node,
+            host: self.host()?.to_owned(),
+            ip,
+            ports: self.ports,
+        })
+    }
+
+    /// Returns the member's entry in a list. Another server may have had its name before.
+    pub fn listed<'a>(&self, list: &'a ServerList) -> Option<&'a ServerListEntry> {
+        list.get(&self.name).filter(|entry| entry.node == self.node)
+    }
+}
+
+/// Returns the host of an address, with the brackets of IPv6.
+pub fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Returns the ports with which a server may be listed: those that `--apply` has found, and those of a definition that names this `balancer`.
+/// An nginx that serves only its own server takes that one's ports.
+pub fn allowed_ports(
+    cluster: &ClusterState,
+    balancer: NodeId,
+    group: &GroupName,
+    (list, ports): (&ServerList, &[Ports]),
+) -> Vec<Ports> {
+    if let Some(own) = cluster
+        .groups()
+        .get(group)
+        .filter(|it| it.external_balancer().is_some())
+        .and_then(|it| it.members.get(&balancer))
+    {
+        return vec![own.ports];
+    }
+    let definition = cluster.groups().get(group).and_then(|it| it.settings.definition.as_ref());
+    let layout = definition.filter(|it| it.balancers.contains(&balancer)).map(|it| &it.layout);
+    // The slots of a server change one after the other.
+    let known = Vec::from_iter(ports.iter().copied().chain(list.values().map(|entry| entry.ports)));
+    let firsts = known
+        .iter()
+        .map(|it| it.service)
+        .chain(layout.and_then(|it| it.port).map(Some))
+        .collect_set();
+    let seconds = known.iter().map(|it| Slot::Second.pick(slot_ports(*it)));
+    let seconds = seconds.chain([None, layout.and_then(|it| it.second_port)]).collect_set();
+    let mut allowed = Vec::new();
+    for agent_check in ports.iter().map(|it| it.agent_check).collect_set() {
+        for service in &firsts {
+            allowed.extend(seconds.iter().map(|second| Ports {
+                service: *service,
+                agent_check,
+                side_by_side: second.map(SideBySide::Port),
+            }));
+        }
+    }
+    allowed
+}
+
+/// Returns the next list, and the members that are kept out of it or at their old address. `ports` are those of the group.
+/// `proven` has the address at which each member has just proved its key.
+pub fn next_list(
+    (list, ports): (&ServerList, &[Ports]),
+    members: &[ListCandidate],
+    proven: &BTreeMap<NodeId, IpAddr>,
+) -> (ServerList, BTreeMap<NodeName, ServerListBlocker>) {
+    let (mut next, mut blockers) = (ServerList::new(), BTreeMap::new());
+    for member in
+        members.iter().filter(|candidate| candidate.has_served || candidate.listed(list).is_some())
+    {
+        let (old, ip) = (member.listed(list), proven.get(&member.node).copied());
+        let is_same =
+            |old: &ServerListEntry| Some(&*old.host) == member.host() && old.ports == member.ports;
+        let blocker = match old {
+            Some(old) if is_same(old) && ip.is_none() => None,
+            None if !member.is_admitted => Some(ServerListBlocker::NotAdmitted),
+            _ if !ports.contains(&member.ports) => Some(ServerListBlocker::OtherPort),
+            _ => ip.is_none().then_some(ServerListBlocker::Unproven),
+        };
+        blockers.extend(blocker.map(|it| (member.name.clone(), it)));
+        let new = member.entry(ip).filter(|_| ip.is_some() && blocker.is_none());
+        next.extend(new.or_else(|| old.cloned()).map(|entry| (member.name.clone(), entry)));
+    }
+    // A new machine may get the address of a dead one, whose line would then send users there under another name.
+    let endpoint = |entry: &ServerListEntry| Some((entry.ip?, entry.ports.service));
+    let is_proven = |entry: &ServerListEntry| {
+        entry.ip.is_some() && proven.get(&entry.node) == entry.ip.as_ref()
+    };
+    let taken = next.values().filter(|it| is_proven(it)).filter_map(endpoint).collect_set();
+    next.retain(|_, entry| {
+        is_proven(entry) || endpoint(entry).is_none_or(|it| !taken.contains(&it))
+    });
+    (if next.is_empty() { list.clone() } else { next }, blockers)
+}
+
+/// Timing of the changes of one list.
+#[derive(Debug, Default)]
+pub struct ListDebouncer(Option<PendingChange>);
+
+#[derive(Debug)]
+struct PendingChange {
+    list: ServerList,
+    first_seen: Instant,
+    due: Instant,
+    retries: Backoff,
+}
+
+impl ListDebouncer {
+    /// Returns whether the list is to be changed from `current` to `next` now.
+    pub fn is_due(&mut self, now: Instant, current: &ServerList, next: &ServerList) -> bool {
+        let earlier = self.0.take().filter(|_| current != next);
+        self.0 = match earlier {
+            Some(pending) if pending.list == *next => Some(pending),
+            _ if current == next => None,
+            earlier => {
+                let first_seen = earlier.map_or(now, |it| it.first_seen);
+                let due = now.after(DEBOUNCE_DELAY).min(first_seen.after(DEBOUNCE_DELAY_MAX));
+                Some(PendingChange { list: next.clone(), first_seen, due, retries: RETRY_BACKOFF })
+            }
+        };
+        self.0.as_ref().is_some_and(|pending| now >= pending.due)
+    }
+
+    /// Records that the change has failed, or was undone.
+    pub fn record_failure(&mut self, now: Instant) {
+        if let Some(pending) = &mut self.0 {
+            pending.due = now.after(pending.retries.fail());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PORTS: Ports = Ports { service: Some(8000), agent_check: Some(7401), side_by_side: None };
+
+    fn member(number: u8, at: u8) -> ListCandidate {
+        ListCandidate {
+            node: NodeId([number; 32]),
+            name: format!("web{number}").parse().unwrap(),
+            announced: Vec::new(),
+            address: Some(format!("10.0.0.{at}:7400").parse().unwrap()),
+            ports: PORTS,
+            is_admitted: true,
+            has_served: true,
+        }
+    }
+
+    fn ip(member: &ListCandidate) -> IpAddr {
+        member.host().unwrap().parse().unwrap()
+    }
+
+    fn list(members: &[ListCandidate]) -> ServerList {
+        members
+            .iter()
+            .map(|candidate| {
+                (candidate.name.clone(), candidate.entry(Some(ip(candidate))).unwrap())
+            })
+            .collect()
+    }
+
+    /// Returns what follows for the list of web1 and web2, if the last of `members` proves its key or not.
+    fn next(members: &[ListCandidate], proves: bool) -> (ServerList, Vec<ServerListBlocker>) {
+        let proven = members.last().filter(|_| proves).map(|it| (it.node, ip(it)));
+        let current = list(&[member(1, 1), member(2, 2)]);
+        let (list, blockers) =
+            next_list((&current, &[PORTS]), members, &proven.into_iter().collect());
+        (list, blockers.into_values().collect())
+    }
+
+    #[test]
+    fn a_server_is_added_moved_and_removed() {
+        for members in [
+            vec![member(1, 1), member(2, 2), member(3, 3)],
+            vec![member(1, 1), ListCandidate { is_admitted: false, ..member(2, 9) }],
+            vec![member(1, 1)],
+        ] {
+            assert_eq!(next(&members, true), (list(&members), vec![]));
+        }
+    }
+
+    #[test]
+    fn new_server_needs_admission_allowed_ports_and_a_proven_address() {
+        let (old, new) = ([member(1, 1), member(2, 2)], member(3, 3));
+        let database = Ports { service: Some(5432), ..PORTS };
+        for (new, proves, blockers) in [
+            (
+                ListCandidate { is_admitted: false, ..new.clone() },
+                true,
+                vec![ServerListBlocker::NotAdmitted],
+            ),
+            (
+                ListCandidate { ports: database, ..new.clone() },
+                true,
+                vec![ServerListBlocker::OtherPort],
+            ),
+            (new.clone(), false, vec![ServerListBlocker::Unproven]),
+            (ListCandidate { has_served: false, ..new }, true, vec![]),
+        ] {
+            assert_eq!(next(&[&old[..], &[new]].concat(), proves), (list(&old), blockers));
+        }
+        assert_eq!(
+            next(&[member(1, 1), member(2, 9)], false),
+            (list(&old), vec![ServerListBlocker::Unproven])
+        );
+    }
+
+    #[test]
+    fn a_name_is_not_inherited_and_a_dead_server_loses_its_address() {
+        let heir = ListCandidate { node: NodeId([9; 32]), is_admitted: false, ..member(2, 9) };
+        assert_eq!(next(&[member(1, 1), heir], true).0, list(&[member(1, 1)]));
+        let reused = next(&[member(1, 1), member(2, 2), member(3, 2)], true).0;
+        assert_eq!(reused, list(&[member(1, 1), member(3, 2)]));
+    }
+
+    #[test]
+    fn the_list_is_never_emptied() {
+        assert_eq!(next(&[], false).0.len(), 2);
+    }
+
+    #[test]
+    fn changes_are_batched_and_a_failed_one_waits() {
+        let (mut batch, at) =
+            (ListDebouncer::default(), |seconds| Instant::ZERO.after(Duration::from_secs(seconds)));
+        let of = |count: u8| list(&Vec::from_iter((1..=count).map(|it| member(it, it))));
+        let due = (0..20).find(|second| batch.is_due(at(*second), &of(1), &of(2 + *second as u8)));
+        assert_eq!(due, Some(DEBOUNCE_DELAY_MAX.as_secs()));
+        batch.record_failure(at(10));
+        assert_eq!((10..99).find(|it| batch.is_due(at(*it), &of(1), &of(12))), Some(40));
+        assert!(!batch.is_due(at(50), &of(12), &of(12)));
+        assert_eq!((50..99).find(|it| batch.is_due(at(*it), &of(12), &of(3))), Some(52));
+    }
+}

@@ -1,0 +1,298 @@
+//! Choice of the servers for a balancer that can neither ask agents nor check servers, such as the free nginx. The node beside it
+//! does both, and gives the balancer the result by a reload.
+
+use core::net::SocketAddr;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::agent::balancer::{AgentCheckState, BackendServer, Weighting};
+use crate::cluster::canary::Weight;
+use crate::slot::{ServerName, Slot};
+use baton_base::collect::CollectTree as _;
+use baton_base::id::ReleaseId;
+use baton_base::time::Instant;
+
+/// Checks in a row that must fail before a server is taken out.
+const FAILURES_MAX: u32 = 3;
+
+/// Time for which the last instance of a release still serves the files of its pages, after it has lost its users. Its drain waits.
+pub const FILES_LINGER_DURATION: Duration = Duration::from_secs(3);
+
+/// End of a question to an agent whose answer is to have a second line, with the release. An agent of baton 0.5 answers nothing to it.
+pub const RELEASE_QUERY_SUFFIX: &str = " release";
+
+/// Result of one question to the agent of a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AgentCheckResponse {
+    /// The service is ready. With the weight 0, it drains.
+    Up(Weight),
+    /// The service must not be used.
+    Down,
+    /// The agent does not know the state of the service, or cannot be asked. Its last answer stays in force.
+    Unknown(AgentCheckState),
+}
+
+/// Knowledge of one server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UpstreamState {
+    /// Weight that the agent has named last; `None` if it has said that the service is down.
+    agent_weight: Option<Weight>,
+    link: AgentCheckState,
+    /// Checks in a row that have failed.
+    failures: u32,
+    /// Release that the agent has named last.
+    release: Option<ReleaseId>,
+    /// Time at which the instance was last seen to have users, or at which it was first seen to drain after that.
+    served_at: Option<(Instant, Activity)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Activity {
+    Serving,
+    Draining,
+}
+
+impl UpstreamState {
+    /// Returns a server that the balancer has not had. It gets users once a check passes, unless its agent objects. A second slot
+    /// needs the word of its agent.
+    pub fn new(slot: Slot) -> Self {
+        let advised = slot.pick([Some(Weight::FULL), None]);
+        Self {
+            agent_weight: advised,
+            link: AgentCheckState::Works,
+            failures: FAILURES_MAX,
+            release: None,
+            served_at: None,
+        }
+    }
+
+    /// Returns a server as an earlier daemon has left it in the balancer.
+    pub fn resumed(weight: Option<Weight>) -> Self {
+        Self {
+            agent_weight: weight,
+            link: AgentCheckState::Works,
+            failures: 0,
+            release: None,
+            served_at: None,
+        }
+    }
+
+    /// Takes the answer of the agent, and whether the port of the service has accepted a connection.
+    pub fn observe(&mut self, response: &AgentCheckResponse, accepts: bool) {
+        self.failures = match (accepts, self.desired_weight()) {
+            (true, _) => 0,
+            (false, Some(_)) => self.failures.saturating_add(1),
+            // A server that is out returns only with a check that passes. After a quick restart, it would otherwise get users until
+            // its third failure, and that is enough to close its permit.
+            (false, None) => FAILURES_MAX,
+        };
+        (self.agent_weight, self.link) = match *response {
+            AgentCheckResponse::Up(weight) => (Some(weight), AgentCheckState::Works),
+            AgentCheckResponse::Down => (None, AgentCheckState::Works),
+            AgentCheckResponse::Unknown(link) => (self.agent_weight, link),
+        };
+    }
+
+    /// Takes the release that the agent has named with its last answer. Without one, the earlier word stays in force.
+    pub fn observe_release(&mut self, now: Instant, release: Option<ReleaseId>) {
+        // An instance that has restarted during its drain has not passed its visit yet.
+        let is_replaced = release.is_some_and(|new| self.release.replace(new) != Some(new));
+        self.served_at = match self.served_at.filter(|_| !is_replaced) {
+            _ if self.desired_weight().is_some() => Some((now, Activity::Serving)),
+            Some((_, Activity::Serving)) if self.is_draining() => Some((now, Activity::Draining)),
+            draining => draining.filter(|_| self.is_draining()),
+        };
+    }
+
+    fn lingers(&self, now: Instant) -> bool {
+        matches!(self.served_at, Some((at, Activity::Draining)) if now.since(at) < FILES_LINGER_DURATION)
+            && !self.fails_check()
+    }
+
+    /// Returns whether the agent has said last that the service drains. A machine that shuts down says that it is down.
+    pub fn is_draining(&self) -> bool {
+        self.agent_weight == Some(Weight(0))
+    }
+
+    fn desired_weight(&self) -> Option<Weight> {
+        self.agent_weight.filter(|it| *it > Weight(0))
+    }
+
+    fn fails_check(&self) -> bool {
+        self.failures >= FAILURES_MAX
+    }
+
+    /// Returns the server for a reading. `loaded` is the weight with which the balancer really sends to it.
+    pub fn to_backend_server(&self, address: SocketAddr, loaded: Option<Weight>) -> BackendServer {
+        let state = match (loaded, self.agent_weight) {
+            (Some(_), _) => "UP".to_owned(),
+            (None, None) => "DOWN (agent)".to_owned(),
+            (None, Some(Weight(0))) => "UP, weight 0".to_owned(),
+            (None, Some(_)) => format!("DOWN, because {address} accepts no connection from there"),
+        };
+        BackendServer {
+            sends: loaded.is_some(),
+            fails_check: self.fails_check(),
+            weighting: Weighting::Exact(loaded.unwrap_or(Weight(0))),
+            state,
+            address: Some(address),
+            agent: self.link,
+            ..BackendServer::up()
+        }
+    }
+}
+
+/// Returns the weights of the servers that are to get users. Checks never take all servers out: their cause may be the machine
+/// that checks, and nothing is lost by trying.
+pub fn weights<'a, K: Ord>(
+    upstreams: impl Iterator<Item = (K, &'a UpstreamState)>,
+) -> BTreeMap<K, Weight> {
+    let mut candidates =
+        Vec::from_iter(upstreams.filter_map(|(key, it)| Some((key, it.desired_weight()?, it))));
+    if candidates.iter().any(|(.., upstream)| !upstream.fails_check()) {
+        candidates.retain(|(.., upstream)| !upstream.fails_check());
+    }
+    candidates.into_iter().map(|(key, weight, _)| (key, weight)).collect_map()
+}
+
+/// Returns the instances that may be asked for a file which another release lacks, each with its release. There are none unless
+/// two releases are in service.
+///
+/// These are the instances that have users, so none that awaits its visit. Pages of a release are still loading when its last
+/// instance loses its users, so that one stays for [`FILES_LINGER_DURATION`].
+pub fn file_sources<'a, K: Ord>(
+    now: Instant,
+    upstreams: impl Iterator<Item = (K, &'a UpstreamState)>,
+) -> BTreeMap<K, ReleaseId> {
+    let (mut sources, mut lingering) = (BTreeMap::new(), Vec::new());
+    for (key, upstream) in upstreams {
+        match upstream.release {
+            Some(release) if upstream.desired_weight().is_some() && !upstream.fails_check() => {
+                sources.insert(key, release);
+            }
+            Some(release) if upstream.lingers(now) => lingering.push((key, release)),
+            _ => {}
+        }
+    }
+    let in_service = sources.values().copied().collect_set();
+    sources.extend(lingering.into_iter().filter(|(_, release)| !in_service.contains(release)));
+    let releases = sources.values().collect_set().len();
+    if in_service.is_empty() || releases < 2 { BTreeMap::new() } else { sources }
+}
+
+/// Returns the servers that the list on the disk has while none is to get users, so that a balancer which starts without this node
+/// serves. These are the ones that had users last. If there are none, they are those with one slot: of two, one is idle.
+/// An only server begins in its first slot.
+pub fn fallback_servers(
+    servers: &BTreeSet<ServerName>,
+    last_used: &BTreeSet<ServerName>,
+) -> BTreeSet<ServerName> {
+    let is_sole = |server: &&ServerName| {
+        servers.iter().filter(|other| other.name == server.name).count() == 1
+    };
+    let is_alone = servers.first().map(|it| &it.name) == servers.last().map(|it| &it.name);
+    match servers & last_used {
+        known if known.is_empty() && is_alone => servers.first().cloned().into_iter().collect_set(),
+        known if known.is_empty() => servers.iter().filter(is_sole).cloned().collect_set(),
+        known => known,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UNREACHABLE: AgentCheckResponse =
+        AgentCheckResponse::Unknown(AgentCheckState::Unreachable);
+
+    fn used(upstreams: &[UpstreamState]) -> Vec<usize> {
+        weights(upstreams.iter().enumerate()).into_keys().collect()
+    }
+
+    #[test]
+    fn unreachable_agent_changes_nothing() {
+        let mut upstreams = [
+            UpstreamState::resumed(Some(Weight(11))),
+            UpstreamState::resumed(None),
+            UpstreamState::new(Slot::Second),
+        ];
+        upstreams.iter_mut().for_each(|it| it.observe(&UNREACHABLE, true));
+        assert_eq!(weights(upstreams.iter().enumerate()), [(0, Weight(11))].into());
+    }
+
+    #[test]
+    fn checks_take_a_server_out_after_three_failures_and_never_all() {
+        let mut upstreams = [
+            UpstreamState::resumed(Some(Weight::FULL)),
+            UpstreamState::resumed(Some(Weight::FULL)),
+        ];
+        for (failing, left) in
+            [(0, &[0, 1][..]), (0, &[0, 1]), (0, &[1]), (1, &[1]), (1, &[1]), (1, &[0, 1])]
+        {
+            upstreams[failing].observe(&UNREACHABLE, false);
+            assert_eq!(used(&upstreams), left);
+        }
+    }
+
+    #[test]
+    fn a_restarted_server_returns_only_with_a_check_that_passes() {
+        for out in [AgentCheckResponse::Up(Weight(0)), AgentCheckResponse::Down] {
+            let mut upstreams = [
+                UpstreamState::resumed(Some(Weight::FULL)),
+                UpstreamState::resumed(Some(Weight::FULL)),
+            ];
+            upstreams[0].observe(&out, true);
+            for (accepts, expected) in [(false, &[1][..]), (false, &[1]), (true, &[0, 1])] {
+                upstreams[0].observe(&AgentCheckResponse::Up(Weight::FULL), accepts);
+                assert_eq!(used(&upstreams), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn fallback_excludes_idle_slots_and_servers_taken_out_earlier() {
+        let of = |names: &str| names.split_whitespace().map(|it| it.parse().unwrap()).collect();
+        for (servers, last_used, expected) in [
+            ("a a:2", "a:2", "a:2"),
+            ("a b", "b gone", "b"),
+            ("a b", "", "a b"),
+            ("a a:2 b", "gone", "b"),
+        ] {
+            assert_eq!(fallback_servers(&of(servers), &of(last_used)), of(expected));
+        }
+    }
+
+    #[test]
+    fn a_drain_takes_the_last_server_out() {
+        let mut upstreams = [UpstreamState::resumed(Some(Weight::FULL))];
+        upstreams[0].observe(&AgentCheckResponse::Up(Weight(0)), true);
+        assert!(used(&upstreams).is_empty());
+    }
+
+    #[test]
+    fn only_the_last_instance_of_a_release_serves_its_files_for_a_moment_longer() {
+        let (old, new, up, drains) =
+            (ReleaseId([1; 32]), ReleaseId([2; 32]), Weight::FULL, Weight(0));
+        let mut upstreams = [UpstreamState::new(Slot::First), UpstreamState::new(Slot::First)];
+        for (second, responses, asked) in [
+            (0, [(up, old), (up, old)], 0),
+            (1, [(drains, old), (up, old)], 0),
+            (2, [(drains, new), (up, old)], 0),
+            (9, [(up, new), (up, old)], 2),
+            (20, [(up, new), (drains, old)], 2),
+            (22, [(up, new), (drains, old)], 2),
+            (23, [(up, new), (drains, old)], 0),
+        ] {
+            let now = Instant::ZERO.after(Duration::from_secs(second));
+            for (upstream, (weight, release)) in upstreams.iter_mut().zip(responses) {
+                upstream.observe(&AgentCheckResponse::Up(weight), true);
+                upstream.observe_release(now, Some(release));
+            }
+            assert_eq!(
+                file_sources(now, upstreams.iter().enumerate()).len(),
+                asked,
+                "at {second} s"
+            );
+        }
+    }
+}

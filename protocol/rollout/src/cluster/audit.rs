@@ -1,0 +1,345 @@
+//! Audit log: the last commands in words, chained by hashes.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::absence::PresenceChange;
+use crate::cluster::balancers::BalancerCommand;
+use crate::cluster::command::{CloseProof, ClusterCommand, RolloutDirection, RolloutVerdict};
+use crate::cluster::departure::Departure;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group_removal::GroupRemoval;
+use crate::cluster::maintenance::WorkState;
+use crate::cluster::settings::SettingsCommand;
+use crate::cluster::settings::consistency::Consistency;
+use crate::cluster::signed_command::VerifiedCommand;
+use baton_base::id::{KeyName, LogIndex, NodeId, ReleaseId};
+use baton_base::limits::{AUDIT_ENTRIES, REASON_BYTES_MAX};
+use baton_base::text;
+use baton_base::time::UnixTime;
+
+/// Number of minor entries above which the oldest of them is removed first. Minor are all but the orders that were carried out.
+const MINOR_ENTRIES_MAX: usize = AUDIT_ENTRIES / 2;
+
+/// Last entries of the audit log, and the hash over all entries since the mesh was founded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditLog {
+    head: [u8; 32],
+    tail: VecDeque<Arc<AuditEntry>>,
+}
+
+/// Audited command of a person or of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditEntry {
+    /// Index of the command in the log.
+    pub index: LogIndex,
+    /// Time by the leader's wall clock.
+    pub at: UnixTime,
+    /// Node that sent the command.
+    pub by: NodeId,
+    /// Name of the person who gave the order, if there was one. Nobody checks the name.
+    pub person: Option<String>,
+    /// Operator's key that has signed the order.
+    pub key: Option<KeyName>,
+    /// Description of the command.
+    pub what: String,
+    /// Reason of the refusal, if the command was refused.
+    pub refused: Option<String>,
+    /// Hash over the previous entry's hash and the hash of the signed command.
+    pub hash: [u8; 32],
+}
+
+impl AuditLog {
+    /// Returns an audit log that goes on after these entries.
+    pub(crate) fn from_entries(head: [u8; 32], tail: impl Iterator<Item = AuditEntry>) -> Self {
+        Self { head, tail: tail.map(Arc::new).collect() }
+    }
+
+    /// Returns the last entries, oldest first; at most [`AUDIT_ENTRIES`].
+    pub fn tail(&self) -> impl Iterator<Item = &AuditEntry> {
+        self.tail.iter().map(Arc::as_ref)
+    }
+
+    pub(super) fn record(
+        &mut self,
+        index: LogIndex,
+        verified: &VerifiedCommand,
+        (person, what): (Option<String>, String),
+        outcome: &Result<Vec<ClusterEvent>, CommandRejection>,
+    ) {
+        // A peer chooses some of these texts, and each entry is on every server.
+        let short = |text: &str| text::shorten(text, REASON_BYTES_MAX);
+        // Other commands need no operator, so that nobody has checked the rights of theirs.
+        let is_operator_command = verified.command.needs_operator(verified.by);
+        let operator = verified.operator.as_ref().filter(|_| is_operator_command);
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&self.head).update(&verified.hash);
+        self.head = *hasher.finalize().as_bytes();
+        self.tail.push_back(Arc::new(AuditEntry {
+            index,
+            at: verified.at,
+            by: verified.by,
+            person: person.as_deref().map(short),
+            key: operator.map(|operator| operator.name.clone()),
+            what: short(&what),
+            refused: outcome.as_ref().err().map(|refusal| short(&refusal.to_string())),
+            hash: self.head,
+        }));
+        self.evict_if_full();
+    }
+
+    /// Removes one entry if there are too many. Refused commands and those without an operator remove each other, so that
+    /// they cannot push out the orders of people.
+    fn evict_if_full(&mut self) {
+        if self.tail.len() <= AUDIT_ENTRIES {
+            return;
+        }
+        let is_minor = |entry: &AuditEntry| entry.key.is_none() || entry.refused.is_some();
+        let minor = || self.tail.iter().enumerate().filter(|(_, entry)| is_minor(entry));
+        let oldest = minor().next().filter(|_| minor().count() > MINOR_ENTRIES_MAX);
+        self.tail.remove(oldest.map_or(0, |(at, _)| at));
+    }
+}
+
+/// Like [`describe`], for a command whose words need the state before it.
+pub(super) fn describe_before(
+    cluster: &ClusterState,
+    command: &ClusterCommand,
+) -> Option<(Option<String>, String)> {
+    let ClusterCommand::Settings(SettingsCommand::Replace(order)) = command else { return None };
+    Some((Some(order.person.clone()), cluster.describe_replacement(order)))
+}
+
+/// Returns the person and a description of a command that people may ask about later. Returns `None` for routine
+/// commands, such as those about permits, which the log of each node shows. `fleet` has applied or refused the command.
+pub(super) fn describe(
+    cluster: &ClusterState,
+    command: &ClusterCommand,
+    is_applied: bool,
+) -> Option<(Option<String>, String)> {
+    let node = |node: &NodeId| cluster.node_name(*node);
+    let release = |id: &ReleaseId| match cluster.releases.get(id) {
+        Some(known) => format!("{} {}", known.header.service, known.header.version),
+        None => format!("release {}", id.short()),
+    };
+    let (person, what) = match command {
+        ClusterCommand::Found { name, .. } if is_applied && !cluster.audit.tail.is_empty() => {
+            (None, format!("found mesh {name} anew, with the state of the entries before"))
+        }
+        ClusterCommand::Found { name, .. } => (None, format!("found mesh {name}")),
+        ClusterCommand::RaiseLevel(rise) => {
+            (rise.person.as_ref(), format!("raise the level of the mesh to {}", rise.level))
+        }
+        ClusterCommand::Admit(candidate) => (None, format!("let {} into the mesh", candidate.name)),
+        ClusterCommand::AllotVoter { node: voter } => {
+            (None, format!("make {} a voter", node(voter)))
+        }
+        ClusterCommand::SetGroup { group, person, .. } => {
+            (Some(person), format!("change the policy of group {group}"))
+        }
+        ClusterCommand::RemoveGroup(GroupRemoval::Order { group, person }) => {
+            (Some(person), format!("remove group {group}"))
+        }
+        ClusterCommand::Settings(SettingsCommand::Define(order)) => {
+            let servers = Vec::from_iter(
+                order.added.servers.iter().chain(&order.added.balancers).take(20).map(node),
+            );
+            let on = if servers.is_empty() {
+                String::new()
+            } else {
+                format!(" on {}", servers.join(", "))
+            };
+            let domains =
+                order.added.domains.as_ref().map(|it| format!(", with {}", it.describe()));
+            (
+                Some(&order.person),
+                format!("define group {}{on}{}", order.group, domains.unwrap_or_default()),
+            )
+        }
+        ClusterCommand::Settings(SettingsCommand::Replace(_) | SettingsCommand::Seat(_)) => {
+            return None;
+        }
+        ClusterCommand::Settings(SettingsCommand::Suspend(order)) => {
+            (Some(&order.person), order.describe())
+        }
+        ClusterCommand::Settings(SettingsCommand::Change(change)) => {
+            (Some(&change.person), change.describe())
+        }
+        ClusterCommand::Settings(SettingsCommand::Lines(order)) => {
+            (Some(&order.person), format!("replace the own lines of group {}", order.group))
+        }
+        ClusterCommand::Settings(SettingsCommand::Parity(report))
+            if report.parity == Consistency::Waived =>
+        {
+            (
+                Some(&report.person),
+                format!("let {} serve {} as it is", node(&report.node), report.group),
+            )
+        }
+        ClusterCommand::CatchUp(stale) => {
+            let servers = Vec::from_iter(stale.servers.iter().map(node)).join(", ");
+            (None, format!("bring {servers} to the release of {}", stale.group))
+        }
+        ClusterCommand::SetPresence(PresenceChange { group, node: server, is_absent }) => {
+            let verb = if *is_absent { "is absent from" } else { "is back in" };
+            (None, format!("{} {verb} {group}", node(server)))
+        }
+        ClusterCommand::Depart(Departure::Leave { person }) => {
+            (Some(person), "leave the mesh".to_owned())
+        }
+        ClusterCommand::Depart(Departure::Dismiss { node: gone, person }) => {
+            (Some(person), format!("remove {} from the mesh, and keep its token", node(gone)))
+        }
+        ClusterCommand::Balancers(BalancerCommand::Off { node: off, person }) => {
+            (Some(person), format!("state that the balancer on {} is off", node(off)))
+        }
+        ClusterCommand::Balancers(BalancerCommand::Forget { group, person }) => {
+            (Some(person), format!("let {group} do without its lost balancers"))
+        }
+        ClusterCommand::LimitRollback(order) => {
+            let count = order
+                .limits
+                .max_unavailable
+                .map(|it| format!(", {it} at once"))
+                .unwrap_or_default();
+            let downtime =
+                if order.limits.allow_downtime { ", also the last serving one" } else { "" };
+            (
+                Some(&order.person),
+                format!("let the servers of {} go back{count}{downtime}", order.group),
+            )
+        }
+        ClusterCommand::JoinGroup { group, .. } => (None, format!("join group {group}")),
+        ClusterCommand::Register { header } => (None, format!("publish {}", release(&header.id()))),
+        ClusterCommand::CreateRollout(new) => {
+            let verb = match new.direction {
+                RolloutDirection::Forward | RolloutDirection::Once => "roll out",
+                RolloutDirection::Back => "go back to",
+                RolloutDirection::Urgent => "ignore freeze windows, and roll out",
+            };
+            let guard = if new.skips_guard { ", without the error guard" } else { "" };
+            let downtime = if new.allow_downtime { ", with downtime if necessary" } else { "" };
+            (
+                Some(&new.person),
+                format!("{verb} {} on {}{guard}{downtime}", release(&new.release), new.group),
+            )
+        }
+        ClusterCommand::Decide(decision) => {
+            let verdict = decision.verdict.as_ref()?;
+            let rollouts = cluster.groups.values().flat_map(|group| &group.rollouts);
+            let rollout = rollouts.into_iter().find(|rollout| rollout.id == decision.rollout)?;
+            let (what, group) = (release(&rollout.release), &rollout.group);
+            let is_frozen = is_applied
+                && matches!(verdict, RolloutVerdict::Advance | RolloutVerdict::Switch { .. })
+                && !rollout.may_start();
+            let verdict = if is_frozen {
+                "paused by a freeze window".to_owned()
+            } else {
+                verdict.to_string()
+            };
+            (None, format!("rollout of {what} on {group}: {verdict}"))
+        }
+        ClusterCommand::Restart { group, person, only: None, .. } => {
+            (Some(person), format!("restart {group}"))
+        }
+        ClusterCommand::Restart { group, person, only: Some(only), .. } => {
+            (Some(person), format!("restart {group} on {}", node(only)))
+        }
+        ClusterCommand::LeaveGroup { group, person, .. } => {
+            (Some(person), format!("leave group {group}"))
+        }
+        ClusterCommand::Steer { group, order, person, .. } => {
+            (Some(person), format!("{order} the rollout on {group}"))
+        }
+        ClusterCommand::Override { permit, fenced, reason, person, .. } => {
+            let fenced = if *fenced { ", stating that its node is fenced" } else { "" };
+            (Some(person), format!("close permit {permit} by hand{fenced}: {reason}"))
+        }
+        ClusterCommand::Remove { node: gone, person } => {
+            (Some(person), format!("remove {} from the mesh", node(gone)))
+        }
+        ClusterCommand::Quarantine { group, node: ill, on, person } => {
+            let verb = if *on { "quarantine" } else { "end the quarantine of" };
+            (Some(person), format!("{verb} {} in {group}", node(ill)))
+        }
+        ClusterCommand::SettleTask { group, task, is_done, person, .. } => {
+            let what = if *is_done { "is done" } else { "runs again" };
+            (Some(person), format!("the task {task} of {group} {what}"))
+        }
+        // A holder repeats its proof until it sees that the permit is closed.
+        ClusterCommand::Close { permit, proof: CloseProof::TaskEnded(_), .. } if is_applied => {
+            let rollouts = cluster.groups.values().flat_map(|group| &group.rollouts);
+            let mut tasks = rollouts
+                .flat_map(|rollout| rollout.tasks.iter().map(|task| (&rollout.group, task)));
+            let (group, task) = tasks.find(|(_, task)| task.permit == Some(*permit))?;
+            let outcome = task.outcome.as_ref()?;
+            (None, format!("task {} of {group}: {outcome}", task.title.name))
+        }
+        ClusterCommand::SetCredential { credential, person } => {
+            let (mesh, _) = cluster.mesh()?;
+            let credential = credential.verify(mesh).ok()?;
+            let (key, rights) = (&credential.name, &credential.rights);
+            let what = match credential.is_revoked() {
+                true => format!("revoke the key {key}"),
+                false => format!("let the key {key} sign {rights}"),
+            };
+            (Some(person), what)
+        }
+        ClusterCommand::AnnounceToken { grant, person } => {
+            let (mesh, _) = cluster.mesh()?;
+            let grant = grant.verify(mesh).ok()?;
+            (Some(person), format!("make join token {} for {}", grant.token.short(), grant.rights))
+        }
+        ClusterCommand::WithdrawToken { token, person } => {
+            (Some(person), format!("withdraw join token {}", token.short()))
+        }
+        ClusterCommand::ExtendRights { node: server, rights, person } => {
+            (Some(person), format!("let {} also take part in {rights}", node(server)))
+        }
+        ClusterCommand::TakeOver { takeover, person } => {
+            let (mesh, _) = cluster.mesh()?;
+            let takeover = takeover.verify(mesh).ok()?;
+            let lost: Vec<_> = takeover.lost.iter().map(node).collect();
+            let what = format!(
+                "{} goes on as the only voter, without {}",
+                node(&takeover.voter),
+                lost.join(", ")
+            );
+            (Some(person), what)
+        }
+        ClusterCommand::RequestMaintenance { node: server, work, person, .. } => {
+            (Some(person), format!("maintain {}: {work}", node(server)))
+        }
+        ClusterCommand::ReportWork { node: server, state, person, .. } => {
+            let what = match state {
+                WorkState::Open => return None,
+                WorkState::Failed { reason } => format!("maintenance failed: {reason}"),
+                WorkState::Succeeded => "maintenance succeeded".to_owned(),
+                WorkState::Returned => "return the server".to_owned(),
+            };
+            (Some(person), format!("{}: {what}", node(server)))
+        }
+        ClusterCommand::WatchBalancer { group, on, .. } => {
+            let verb = if *on { "watch" } else { "stop watching" };
+            (None, format!("{verb} the balancer of {group}"))
+        }
+        ClusterCommand::Describe { .. }
+        | ClusterCommand::Balancers(BalancerCommand::Certificates(..))
+        | ClusterCommand::Live { .. }
+        | ClusterCommand::Begin { .. }
+        | ClusterCommand::Close { .. }
+        | ClusterCommand::Fail { .. }
+        | ClusterCommand::Outdated { .. }
+        | ClusterCommand::Enroll { .. }
+        | ClusterCommand::Depart(Departure::Complete(_))
+        | ClusterCommand::RemoveGroup(GroupRemoval::Cleared(_))
+        | ClusterCommand::Job(_)
+        | ClusterCommand::Settings(SettingsCommand::Share(..) | SettingsCommand::Parity(_))
+        | ClusterCommand::RecordHealth(_)
+        | ClusterCommand::GrantMaintenance(_) => return None,
+    };
+    Some((person.cloned(), what))
+}

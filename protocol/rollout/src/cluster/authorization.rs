@@ -1,0 +1,549 @@
+//! Rights to give commands. A server may give commands about itself, and voters may give the leader's decisions. All other
+//! commands are orders, which need the signature of an operator.
+
+use crate::cluster::ClusterState;
+use crate::cluster::balancers::BalancerCommand;
+use crate::cluster::command::{ClusterCommand, NewRollout, RolloutDirection};
+use crate::cluster::departure::Departure;
+use crate::cluster::document::replacement::ReplaceDocument;
+use crate::cluster::event::CommandRejection;
+use crate::cluster::group_removal::GroupRemoval;
+use crate::cluster::job::JobCommand;
+use crate::cluster::level::LevelRaise;
+use crate::cluster::ownership::RolloutOperationRequest;
+use crate::cluster::roster::Member;
+use crate::cluster::settings::SettingsCommand;
+use crate::cluster::settings::consistency::{Consistency, ConsistencyReport};
+use baton_base::id::{GroupName, NodeId};
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::UnixTime;
+use baton_mesh::trust::credential::Credential;
+use baton_mesh::trust::credential::Scope;
+
+/// Author who may give a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequiredRole<'a> {
+    /// Any member, for commands about itself and for data that another key has signed.
+    Member,
+    /// Voter, for decisions of the leader.
+    Voter,
+    /// Operator for this group; `None` stands for all groups.
+    Operator(Option<&'a GroupName>),
+    /// Operator for the group of this rollout, or one who may only deploy releases of its service.
+    Deployer(&'a NewRollout),
+    /// Operator for the group, or the key that has ordered the rollout.
+    Owner(RolloutOperationRequest<'a>),
+    /// Operator for this group who may also release its service, because a variable can run code.
+    Releaser(&'a GroupName),
+    /// Key with all rights, because nginx reads its lines as root.
+    AllRights,
+    /// Operator with the right for each field that the order changes.
+    Editor(&'a ReplaceDocument),
+}
+
+impl ClusterCommand {
+    /// Returns whether this command needs an operator if the node `by` gives it.
+    pub fn needs_operator(&self, by: NodeId) -> bool {
+        !matches!(self.required_role(by), RequiredRole::Member | RequiredRole::Voter)
+    }
+
+    /// Returns who may give this command, if it comes from the node `by`.
+    pub fn required_role(&self, by: NodeId) -> RequiredRole<'_> {
+        match self {
+            Self::Found { .. }
+            | Self::Admit(_)
+            | Self::Describe { .. }
+            | Self::Live { .. }
+            | Self::JoinGroup { .. }
+            | Self::LeaveGroup { .. }
+            | Self::Register { .. }
+            | Self::Begin { .. }
+            | Self::Close { .. }
+            | Self::Fail { .. }
+            | Self::Enroll { .. }
+            | Self::WatchBalancer { .. }
+            | Self::Outdated { .. }
+            | Self::SetCredential { .. }
+            | Self::AnnounceToken { .. }
+            | Self::RemoveGroup(GroupRemoval::Cleared(_))
+            | Self::Job(JobCommand::Report(..))
+            | Self::Depart(Departure::Leave { .. })
+            | Self::Settings(SettingsCommand::Share(..))
+            | Self::Balancers(BalancerCommand::Certificates(..))
+            | Self::TakeOver { .. } => RequiredRole::Member,
+            // A server may take itself out of service, within the cap.
+            Self::Restart { only: Some(node), .. }
+            | Self::RequestMaintenance { node, .. }
+            | Self::ReportWork { node, .. }
+                if *node == by =>
+            {
+                RequiredRole::Member
+            }
+            Self::AllotVoter { .. }
+            | Self::Decide(_)
+            | Self::GrantMaintenance(_)
+            | Self::RecordHealth(_)
+            | Self::CatchUp(_)
+            | Self::SetPresence(_)
+            | Self::Depart(Departure::Complete(_))
+            | Self::Settings(
+                SettingsCommand::Seat(_)
+                | SettingsCommand::Parity(ConsistencyReport {
+                    parity: Consistency::Needed(()), ..
+                }),
+            )
+            | Self::Job(_) => RequiredRole::Voter,
+            Self::Settings(SettingsCommand::Suspend(order)) => {
+                RequiredRole::Operator(Some(&order.group))
+            }
+            Self::Settings(SettingsCommand::Change(change)) => {
+                RequiredRole::Releaser(&change.group)
+            }
+            Self::Settings(SettingsCommand::Replace(order)) => RequiredRole::Editor(order),
+            Self::Settings(SettingsCommand::Lines(_)) => RequiredRole::AllRights,
+            Self::Settings(SettingsCommand::Parity(report))
+                if report.node == by && report.parity != Consistency::Waived =>
+            {
+                RequiredRole::Member
+            }
+            Self::Settings(SettingsCommand::Parity(report)) => {
+                RequiredRole::Operator(Some(&report.group))
+            }
+            // Otherwise an operator of one group could run code on the servers of all others.
+            Self::Settings(SettingsCommand::Define(order)) => {
+                RequiredRole::Operator(Some(&order.group).filter(|_| !order.added.names_servers()))
+            }
+            Self::LimitRollback(order) => RequiredRole::Operator(Some(&order.group)),
+            Self::RaiseLevel(LevelRaise { person: None, .. }) => RequiredRole::Voter,
+            Self::Steer { group, rollout, stage, order, .. } => {
+                RequiredRole::Owner(RolloutOperationRequest {
+                    group,
+                    rollout: *rollout,
+                    stage: *stage,
+                    order: *order,
+                })
+            }
+            Self::SetGroup { group, .. }
+            | Self::Restart { group, .. }
+            | Self::RemoveGroup(GroupRemoval::Order { group, .. })
+            | Self::Quarantine { group, .. }
+            | Self::Balancers(BalancerCommand::Forget { group, .. })
+            | Self::SettleTask { group, .. } => RequiredRole::Operator(Some(group)),
+            Self::CreateRollout(new)
+                if new.direction == RolloutDirection::Urgent || new.allow_downtime =>
+            {
+                RequiredRole::Operator(Some(&new.group))
+            }
+            Self::CreateRollout(new) => RequiredRole::Deployer(new),
+            Self::Override { .. }
+            | Self::RaiseLevel(_)
+            | Self::Remove { .. }
+            | Self::Balancers(BalancerCommand::Off { .. })
+            | Self::Depart(Departure::Dismiss { .. })
+            | Self::WithdrawToken { .. }
+            | Self::ExtendRights { .. }
+            | Self::RequestMaintenance { .. }
+            | Self::ReportWork { .. } => RequiredRole::Operator(None),
+        }
+    }
+}
+
+impl Member {
+    /// Checks that the member may take part in the group that its command names.
+    fn check_rights(
+        &self,
+        cluster: &ClusterState,
+        command: &ClusterCommand,
+    ) -> Result<(), CommandRejection> {
+        let (group, scope, option) = match command {
+            ClusterCommand::JoinGroup { group, .. } => (group, &self.rights.groups, "group"),
+            // Such an nginx speaks only for its own server.
+            ClusterCommand::WatchBalancer { group, on: true, .. }
+                if cluster.groups.get(group).is_some_and(|it| it.external_balancer().is_some()) =>
+            {
+                (group, &self.rights.groups, "group")
+            }
+            ClusterCommand::WatchBalancer { group, on: true, .. } => {
+                (group, &self.rights.balancers, "balancer")
+            }
+            _ => return Ok(()),
+        };
+        if self.has_left {
+            return Err(CommandRejection::NotMember);
+        }
+        if scope.contains(group) {
+            return Ok(());
+        }
+        let (server, option) = (self.name.clone(), format!("--{option} {group}"));
+        Err(CommandRejection::GroupNotAllowed { server, option })
+    }
+}
+
+impl ClusterState {
+    /// Checks that the author may give a command, by the newest credential of the operator.
+    ///
+    /// # Errors
+    /// The author may not give it.
+    pub fn check_author(
+        &self,
+        now: UnixTime,
+        by: NodeId,
+        operator: Option<&Credential>,
+        command: &ClusterCommand,
+    ) -> Result<(), CommandRejection> {
+        let member = self.members.get(&by).ok_or(CommandRejection::NotMember)?;
+        match command.required_role(by) {
+            RequiredRole::Member => member.check_rights(self, command),
+            RequiredRole::Voter if self.is_voter(by) => Ok(()),
+            RequiredRole::Voter => Err(CommandRejection::NotVoter),
+            _ if mutant::active(Mutant::OrderByAnybody) => Ok(()),
+            RequiredRole::Operator(group) => self.check_operator(now, operator, group),
+            RequiredRole::Deployer(new) => self.check_deployer(now, operator, new),
+            RequiredRole::Owner(steering) => self.check_owner(now, operator, steering),
+            RequiredRole::Releaser(group) => self.check_releaser(now, operator, group),
+            RequiredRole::Editor(order) => self.check_editor(now, operator, order),
+            RequiredRole::AllRights => self.check_all_rights(now, operator),
+        }
+    }
+
+    /// Checks that the key of an order has all rights.
+    pub fn check_all_rights(
+        &self,
+        now: UnixTime,
+        operator: Option<&Credential>,
+    ) -> Result<(), CommandRejection> {
+        let option = "--all-groups --all-services".to_owned();
+        let operator = operator.ok_or_else(|| CommandRejection::NoOperator(option.clone()))?;
+        let Credential { name: key, rights, .. } = self.credentials.newest(operator);
+        if rights.groups != Scope::All || rights.services != Scope::All {
+            return Err(CommandRejection::MissingRight {
+                key: key.clone(),
+                rights: rights.to_string(),
+                option,
+            });
+        }
+        self.check_operator(now, Some(operator), None)
+    }
+
+    /// Checks that the key of an order may manage a group, and release its code.
+    pub fn check_releaser(
+        &self,
+        now: UnixTime,
+        operator: Option<&Credential>,
+        name: &GroupName,
+    ) -> Result<(), CommandRejection> {
+        let service = self.groups.get(name).and_then(|it| it.service.as_ref());
+        let service_option =
+            service.map_or_else(|| "--all-services".to_owned(), |it| format!("--service {it}"));
+        let option = format!("--group {name} {service_option}");
+        let operator = operator.ok_or_else(|| CommandRejection::NoOperator(option.clone()))?;
+        let Credential { name: key, rights, .. } = self.credentials.newest(operator);
+        // The first release of a group may be of any service.
+        let may_release =
+            service.map_or(!rights.services.is_empty(), |it| rights.services.contains(it));
+        match self.check_operator(now, Some(operator), Some(name)) {
+            Ok(()) if may_release || mutant::active(Mutant::VariablesByAnyOperator) => Ok(()),
+            Ok(()) | Err(CommandRejection::MissingRight { .. }) => {
+                Err(CommandRejection::MissingRight {
+                    key: key.clone(),
+                    rights: rights.to_string(),
+                    option,
+                })
+            }
+            refused => refused,
+        }
+    }
+
+    fn check_deployer(
+        &self,
+        now: UnixTime,
+        operator: Option<&Credential>,
+        new: &NewRollout,
+    ) -> Result<(), CommandRejection> {
+        let release = self.releases.get(&new.release);
+        let rights = operator.map(|credential| &self.credentials.newest(credential).rights);
+        let only_deploys = release.zip(rights).is_some_and(|(release, rights)| {
+            rights.may_deploy(&release.header.service, &new.group)
+        });
+        match self.check_operator(now, operator, Some(&new.group)) {
+            Err(CommandRejection::MissingRight { .. }) if only_deploys => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Checks that an operator may give orders about a group; `None` stands for all groups.
+    ///
+    /// # Errors
+    /// There is no operator, or not with this right.
+    pub fn check_operator(
+        &self,
+        now: UnixTime,
+        operator: Option<&Credential>,
+        group: Option<&GroupName>,
+    ) -> Result<(), CommandRejection> {
+        let option =
+            group.map_or_else(|| "--all-groups".to_owned(), |name| format!("--group {name}"));
+        let operator = operator.map(|credential| self.credentials.newest(credential));
+        let operator = operator.ok_or_else(|| CommandRejection::NoOperator(option.clone()))?;
+        if operator.is_revoked() {
+            return Err(CommandRejection::RevokedOperator(operator.name.clone()));
+        }
+        if operator.is_expired_at(now) {
+            return Err(CommandRejection::ExpiredOperator(operator.name.clone()));
+        }
+        if !operator.rights.groups.covers(group) {
+            let (key, rights) = (operator.name.clone(), operator.rights.to_string());
+            return Err(CommandRejection::MissingRight { key, rights, option });
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::command::RolloutOperation;
+    use crate::cluster::permit::PermitKind;
+    use crate::cluster::policy::PolicyChange;
+    use crate::cluster::signed_command::{CommandAuthor, SignedCommand};
+    use crate::cluster::tests::test_signer;
+    use crate::cluster::tests::{TestCluster, key, node};
+    use baton_base::id::{LogIndex, MeshId};
+    use baton_mesh::trust::credential::{Rights, Scope, SignedCredential, Signer};
+    use baton_mesh::trust::key::SecretKey;
+
+    /// Returns an operator for these groups, whose key expires at 100.
+    fn operator(groups: Scope<GroupName>) -> Signer {
+        let (root, _) = test_signer();
+        appoint(&root, Rights::for_commands(groups))
+    }
+
+    fn appoint(root: &SecretKey, rights: Rights) -> Signer {
+        Signer::issue(root, key(90), "bob".parse().unwrap(), rights, Some(UnixTime(100)))
+    }
+
+    fn only(group: &str) -> Scope<GroupName> {
+        Scope::Only([group.parse().unwrap()].into())
+    }
+
+    impl TestCluster {
+        fn sign(
+            &self,
+            by: u8,
+            operator: Option<&Signer>,
+            command: ClusterCommand,
+        ) -> SignedCommand {
+            let (mesh, _) = self.cluster.mesh().unwrap();
+            let key = key(by);
+            let author = CommandAuthor { mesh, key: &key, operator };
+            SignedCommand::sign(author, 1, self.cluster.applied(), command)
+        }
+
+        fn submit_as(
+            &mut self,
+            by: u8,
+            operator: Option<&Signer>,
+            command: ClusterCommand,
+        ) -> Result<(), CommandRejection> {
+            let signed = self.sign(by, operator, command);
+            self.apply_signed(signed).outcome.map(drop)
+        }
+
+        fn set_cap(&self, cap: &str) -> ClusterCommand {
+            let max_unavailable = Some(cap.parse().unwrap());
+            let change = PolicyChange { max_unavailable, ..PolicyChange::default() };
+            ClusterCommand::SetGroup { group: self.group.clone(), change, person: String::new() }
+        }
+
+        fn cap(&self) -> String {
+            self.cluster.groups()[&self.group].policy.max_unavailable.to_string()
+        }
+    }
+
+    fn maintenance_of(number: u8) -> ClusterCommand {
+        let (node, work, person) = (node(number), "reboot".to_owned(), String::new());
+        ClusterCommand::RequestMaintenance { node, work, person, ends_boot: None, kind: None }
+    }
+
+    #[test]
+    fn server_without_operator_key_submits_only_commands_about_itself() {
+        let mut mesh = TestCluster::new(8, "1");
+        let (group, person) = (mesh.group.clone(), String::new());
+        let (rollout, stage, order) = (mesh.rollout, 0, RolloutOperation::Abort);
+        let steer = ClusterCommand::Steer { group: group.clone(), rollout, stage, order, person };
+        let orders = [mesh.set_cap("2"), steer, maintenance_of(3)];
+        for order in orders {
+            assert!(matches!(mesh.submit_as(2, None, order), Err(CommandRejection::NoOperator(_))));
+        }
+        assert_eq!(mesh.submit_as(2, None, maintenance_of(2)), Ok(()));
+        let decision = ClusterCommand::Decide(mesh.decision());
+        assert_eq!(mesh.submit_as(2, None, decision.clone()), Err(CommandRejection::NotVoter));
+        assert_eq!(mesh.submit_as(1, None, decision), Ok(()));
+        assert_eq!(mesh.submit_as(9, None, maintenance_of(9)), Err(CommandRejection::NotMember));
+    }
+
+    #[test]
+    fn self_restart_does_not_take_over_another_servers_permit() {
+        let mut mesh = TestCluster::new(8, "1");
+        mesh.grant(&[1], PermitKind::Restart, &[]).unwrap();
+        mesh.begin(1).unwrap();
+        mesh.steer(RolloutOperation::Abort).unwrap();
+        let before = mesh.cluster.permits().clone();
+        let (group, person) = (mesh.group.clone(), String::new());
+        let expected = mesh.cluster.groups()[&group].generation;
+        let restart = |only| ClusterCommand::Restart {
+            group: group.clone(),
+            expected,
+            person: person.clone(),
+            only: Some(node(only)),
+        };
+        assert!(matches!(
+            mesh.submit_as(2, None, restart(2)),
+            Err(CommandRejection::InvalidState(_))
+        ));
+        assert_eq!(*mesh.cluster.permits(), before);
+        assert_eq!(mesh.submit_as(1, None, restart(1)), Ok(()));
+    }
+
+    #[test]
+    fn operator_key_manages_only_its_groups() {
+        let mut mesh = TestCluster::new(8, "1");
+        let web = operator(only("web"));
+        assert_eq!(mesh.submit_as(2, Some(&web), mesh.set_cap("2")), Ok(()));
+        // A whole server may be in any group.
+        let refused = mesh.submit_as(2, Some(&web), maintenance_of(3)).unwrap_err().to_string();
+        assert!(refused.contains("baton credential new NAME --all-groups"), "{refused}");
+        let db = operator(only("db"));
+        let refused = mesh.submit_as(2, Some(&db), mesh.set_cap("3")).unwrap_err().to_string();
+        assert!(refused.contains("bob of this server may sign orders about db"), "{refused}");
+        assert!(refused.contains("baton credential new NAME --group web"), "{refused}");
+        assert_eq!(mesh.submit_as(2, Some(&operator(Scope::All)), maintenance_of(3)), Ok(()));
+        assert_eq!(mesh.cap(), "2");
+    }
+
+    /// A CI system has such a key. Whoever steals it must not change the cap, for example.
+    #[test]
+    fn deploy_key_only_deploys_its_service_to_its_group() {
+        let mut mesh = TestCluster::new(8, "1");
+        mesh.complete();
+        let (root, _) = test_signer();
+        let ci = |service: &str, group| {
+            let services = Scope::Only([service.parse().unwrap()].into());
+            appoint(&root, Rights::deployer(services, only(group)))
+        };
+        let service = mesh.cluster.releases()[&mesh.new_release].header.service.to_string();
+        let (group, release) = (mesh.group.clone(), mesh.new_release);
+        let expected = mesh.cluster.groups()[&group].generation;
+        let new = NewRollout {
+            group,
+            release,
+            expected,
+            direction: RolloutDirection::Back,
+            person: String::new(),
+            skips_guard: false,
+            allow_downtime: false,
+        };
+        let deploy = || ClusterCommand::CreateRollout(new.clone());
+        for other in [ci("other", "web"), ci(&service, "db")] {
+            assert!(matches!(
+                mesh.submit_as(2, Some(&other), deploy()),
+                Err(CommandRejection::MissingRight { .. })
+            ));
+        }
+        let ci = ci(&service, "web");
+        for order in [mesh.set_cap("2"), maintenance_of(3)] {
+            assert!(matches!(
+                mesh.submit_as(2, Some(&ci), order),
+                Err(CommandRejection::MissingRight { .. })
+            ));
+        }
+        assert_eq!(mesh.submit_as(2, Some(&ci), deploy()), Ok(()));
+    }
+
+    #[test]
+    fn revoked_expired_and_foreign_keys_are_rejected() {
+        let mut mesh = TestCluster::new(8, "1");
+        let all = operator(Scope::All);
+        let order = mesh.set_cap("2");
+        let late =
+            mesh.cluster.check_author(UnixTime(101), node(2), Some(all.credential()), &order);
+        assert_eq!(late, Err(CommandRejection::ExpiredOperator("bob".parse().unwrap())));
+        let (root, _) = test_signer();
+        let credential = SignedCredential::issue(&root, &all.credential().revocation());
+        mesh.submit_as(
+            3,
+            None,
+            ClusterCommand::SetCredential { credential, person: String::new() },
+        )
+        .unwrap();
+        let refused = mesh.submit_as(2, Some(&all), order.clone());
+        assert_eq!(refused, Err(CommandRejection::RevokedOperator("bob".parse().unwrap())));
+        let (foreign, ann) = (MeshId(key(77).public()), "ann".parse().unwrap());
+        let foreigner = Signer::issue(&key(77), key(78), ann, Rights::all(), None);
+        assert!(matches!(
+            mesh.submit_as(2, Some(&foreigner), order.clone()),
+            Err(CommandRejection::Malformed(_))
+        ));
+        let author = CommandAuthor { mesh: foreign, key: &key(2), operator: Some(&foreigner) };
+        let applied = mesh.apply_signed(SignedCommand::sign(author, 1, LogIndex(1), order));
+        assert!(matches!(applied.outcome, Err(CommandRejection::Untrusted(_))), "{applied:?}");
+        assert_eq!(mesh.cap(), "1");
+    }
+
+    #[test]
+    fn replayed_command_changes_nothing_however_late() {
+        let mut mesh = TestCluster::new(8, "1");
+        let all = operator(Scope::All);
+        let first = mesh.sign(2, Some(&all), mesh.set_cap("2"));
+        assert!(mesh.apply_signed(first.clone()).outcome.is_ok());
+        for number in 0..300 {
+            let cap = if number % 2 == 0 { "3" } else { "1" };
+            mesh.submit_as(2, Some(&all), mesh.set_cap(cap)).unwrap();
+            let copy = mesh.apply_signed(first.clone()).outcome;
+            assert!(copy.is_ok() == (number < 255), "{number}: {copy:?}");
+            assert_eq!(mesh.cap(), cap);
+        }
+    }
+
+    #[test]
+    fn only_an_operator_may_ignore_a_freeze_window() {
+        let mesh = TestCluster::new(2, "1");
+        let urgent =
+            NewRollout { direction: RolloutDirection::Urgent, ..mesh.rollback(mesh.new_release) };
+        let command = ClusterCommand::CreateRollout(urgent);
+        assert_eq!(command.required_role(node(1)), RequiredRole::Operator(Some(&mesh.group)));
+    }
+
+    #[test]
+    fn rejected_commands_do_not_evict_accepted_ones_from_audit_log() {
+        let (mut mesh, all) = (TestCluster::new(8, "1"), operator(Scope::All));
+        mesh.submit_as(2, Some(&all), mesh.set_cap("2")).unwrap();
+        let order = mesh.cluster.applied();
+        for _ in 0..baton_base::limits::AUDIT_ENTRIES {
+            mesh.submit_as(2, Some(&all), mesh.set_cap("0")).unwrap_err();
+        }
+        assert!(mesh.cluster.audit().tail().any(|entry| entry.index == order));
+    }
+
+    #[test]
+    fn repeated_command_gets_the_same_result() {
+        let mut mesh = TestCluster::new(8, "1");
+        let (group, release) = (mesh.group.clone(), mesh.new_release);
+        mesh.complete();
+        let expected = mesh.cluster.groups()[&group].generation;
+        let new = NewRollout {
+            group,
+            release,
+            expected,
+            direction: RolloutDirection::Back,
+            person: String::new(),
+            skips_guard: false,
+            allow_downtime: false,
+        };
+        let all = operator(Scope::All);
+        let signed = mesh.sign(2, Some(&all), ClusterCommand::CreateRollout(new));
+        let first = mesh.apply_signed(signed.clone()).outcome;
+        assert!(first.is_ok());
+        assert_eq!(mesh.apply_signed(signed).outcome.unwrap()[..1], first.unwrap()[..1]);
+    }
+}

@@ -1,0 +1,412 @@
+//! Balancers of a group beyond their readings: those that are off or lost, and the certificates that each one has.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::Group;
+use crate::domain::Domain;
+use crate::external_balancer::ExternalBalancer;
+use baton_base::id::{GroupName, LogIndex, NodeId, NodeName};
+use baton_base::limits::WATCHERS_MAX;
+use baton_base::time::UnixTime;
+
+/// Bytes of the words on one certificate.
+pub const TROUBLE_BYTES_MAX: usize = 800;
+
+/// State of the balancers of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Balancers {
+    /// Nodes whose balancer is off by a person's word. They are no watchers until they register again.
+    pub off: BTreeSet<NodeId>,
+    /// Balancers that were removed from the mesh. A machine that replaces one gets its sites.
+    pub lost: BTreeSet<NodeName>,
+    /// Last order that has named domains or balancers. Each balancer then looks at its certificates without delay.
+    pub asked_at: LogIndex,
+    /// Certificates of each balancer.
+    pub certificates: BTreeMap<NodeId, Certificates>,
+}
+
+/// Certificates of one balancer, as the log has them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificates {
+    /// Last report of the balancer.
+    pub report: CertificateReport,
+    /// Entry at which the trouble of each domain has last become more urgent, with its time.
+    pub raised: BTreeMap<Domain, (LogIndex, UnixTime)>,
+}
+
+/// Words of a balancer on the domains of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificateReport {
+    /// Value of [`Balancers::asked_at`] that the balancer knew before it looked.
+    pub answers: LogIndex,
+    /// State of each domain.
+    pub domains: BTreeMap<Domain, CertificateState>,
+}
+
+/// State of one domain on one balancer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificateState {
+    /// End of the certificate, if there is one.
+    pub valid_until: Option<UnixTime>,
+    /// Reason why a person is needed, with the remedy.
+    pub trouble: Option<(Urgency, String)>,
+}
+
+/// Urgency of trouble with a certificate. Each step above the first is an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum Urgency {
+    /// The first certificate waits for a step of a person, such as a record in DNS.
+    Awaited,
+    /// The first certificate was asked for in vain, or the present one should have been renewed.
+    Overdue,
+    /// The certificate has little time left.
+    Ending,
+    /// Browsers refuse the site.
+    Expired,
+}
+
+/// Command about the balancers of groups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BalancerCommand {
+    /// A person states that a silent node is off: its balancer sends no requests, and it runs no worker with `once`.
+    Off {
+        /// Node beside the balancer.
+        node: NodeId,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// A person states that a group does without the balancers that it has lost.
+    Forget {
+        /// Group that has lost them.
+        group: GroupName,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// The member that asks reports its certificates for a group.
+    Certificates(GroupName, CertificateReport),
+}
+
+impl CertificateState {
+    fn urgency(&self) -> Option<Urgency> {
+        self.trouble.as_ref().map(|(urgency, _)| *urgency)
+    }
+}
+
+impl Balancers {
+    /// Notes that a node reads its balancer, which ends a person's word that it is off.
+    pub(super) fn mark_active(&mut self, node: NodeId, name: &NodeName) {
+        self.off.remove(&node);
+        self.lost.remove(name);
+    }
+
+    /// Forgets a node that leaves the mesh. `lost` is its name if it was a balancer of the group.
+    pub(super) fn remove_node(&mut self, node: NodeId, lost: Option<NodeName>) {
+        self.off.remove(&node);
+        self.certificates.remove(&node);
+        if lost.is_some() && self.lost.len() >= WATCHERS_MAX {
+            self.lost.pop_first();
+        }
+        self.lost.extend(lost);
+    }
+
+    /// Takes an order that names domains or balancers.
+    pub(super) fn request_reports(&mut self, index: LogIndex, domains: &[Domain]) {
+        self.asked_at = index;
+        for Certificates { report, raised } in self.certificates.values_mut() {
+            report.domains.retain(|it, _| domains.contains(it));
+            raised.retain(|it, _| domains.contains(it));
+        }
+    }
+}
+
+impl Group {
+    /// Returns the domains of the group. The first one is its main address.
+    pub fn domains(&self) -> &[Domain] {
+        let named = self.settings.definition.as_ref().and_then(|it| it.domains.as_ref());
+        named.map_or(&[], |it| &it.names)
+    }
+
+    /// Returns whether baton writes the whole site on the group's balancers.
+    pub fn has_balancer_site(&self) -> bool {
+        self.settings.definition.as_ref().is_some_and(|definition| definition.has_balancer_site())
+    }
+
+    /// Returns the outer balancer, if each server of the group has its own nginx.
+    pub fn external_balancer(&self) -> Option<&ExternalBalancer> {
+        self.settings.definition.as_ref()?.behind.as_ref()
+    }
+
+    /// Returns the watchers whose balancers serve the whole group. An nginx that serves only its own server counts as that server.
+    pub fn shared_watchers(&self) -> impl Iterator<Item = NodeId> + Clone {
+        self.watchers.iter().copied().filter(|_| self.external_balancer().is_none())
+    }
+
+    /// Returns the nodes whose balancers have to send to `node`.
+    pub fn watchers_of(&self, node: NodeId) -> impl Iterator<Item = NodeId> + Clone {
+        self.shared_watchers().chain(self.external_balancer().map(|_| node))
+    }
+
+    /// Returns whether the users of the group come through balancers that nodes read.
+    pub fn is_watched(&self) -> bool {
+        !self.watchers.is_empty() || self.external_balancer().is_some()
+    }
+
+    /// Returns whether an order has named `node` as a balancer of the group.
+    pub fn lists_balancer(&self, node: NodeId) -> bool {
+        self.settings.definition.as_ref().is_some_and(|it| it.balancers.contains(&node))
+    }
+}
+
+impl ClusterState {
+    pub(super) fn apply_balancers(
+        &mut self,
+        entry: (LogIndex, UnixTime),
+        by: NodeId,
+        command: &BalancerCommand,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        match command {
+            BalancerCommand::Off { node, .. } => self.turn_off(*node),
+            BalancerCommand::Forget { group, .. } => {
+                self.group_mut(group)?.balancers.lost.clear();
+                Ok(vec![ClusterEvent::GroupChanged(group.clone())])
+            }
+            BalancerCommand::Certificates(group, report) => {
+                self.record_certificates(entry, (group, by), report).map(|()| Vec::new())
+            }
+        }
+    }
+
+    /// A node that is back finds that it is no watcher, and registers again. So the word needs no end of its own.
+    fn turn_off(&mut self, node: NodeId) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let mut events = Vec::new();
+        for (name, group) in &mut self.groups {
+            if group.settings.seat.take_if(|seat| seat.node == node).is_some() {
+                events.push(ClusterEvent::GroupChanged(name.clone()));
+            }
+            if group.external_balancer().is_none() && group.watchers.remove(&node) {
+                group.balancers.off.insert(node);
+                group.generation = group.generation.next();
+                events.push(ClusterEvent::GroupChanged(name.clone()));
+            }
+        }
+        match !events.is_empty() || self.groups.values().any(|it| it.balancers.off.contains(&node))
+        {
+            true => Ok(events),
+            false => Err(CommandRejection::InvalidState(format!(
+                "{} is no balancer of any group",
+                self.node_name(node)
+            ))),
+        }
+    }
+
+    fn record_certificates(
+        &mut self,
+        entry: (LogIndex, UnixTime),
+        (name, node): (&GroupName, NodeId),
+        report: &CertificateReport,
+    ) -> Result<(), CommandRejection> {
+        let group = self.group_mut(name)?;
+        if !group.lists_balancer(node)
+            || report.domains.keys().any(|it| !group.domains().contains(it))
+        {
+            return Err(CommandRejection::InvalidState(format!(
+                "{name} has other balancers or domains"
+            )));
+        }
+        let mut troubles = report.domains.values().filter_map(|it| it.trouble.as_ref());
+        if troubles.any(|(_, message)| message.len() > TROUBLE_BYTES_MAX) {
+            return Err(CommandRejection::Limit(format!(
+                "a text has at most {TROUBLE_BYTES_MAX} bytes"
+            )));
+        }
+        let known = group.balancers.certificates.entry(node).or_default();
+        for (domain, state) in &report.domains {
+            let before = known.report.domains.get(domain).and_then(CertificateState::urgency);
+            if state.urgency() > before.max(Some(Urgency::Awaited)) {
+                known.raised.insert(domain.clone(), entry);
+            }
+        }
+        known.report = report.clone();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::command::ClusterCommand;
+    use crate::cluster::level::LevelRaise;
+    use crate::cluster::settings::SettingsCommand;
+    use crate::cluster::settings::definition::{DefineGroup, GroupDefinition, GroupDomains};
+    use crate::cluster::tests::{TestCluster, node};
+    use crate::monitor::event::EventKind;
+    use crate::monitor::observer::Observer;
+    use baton_base::id::Incarnation;
+    use baton_base::level::Level;
+
+    fn shop() -> Domain {
+        "shop.example".parse().unwrap()
+    }
+
+    fn define(group: &str, balancer: u8) -> ClusterCommand {
+        let domains = Some(GroupDomains { names: vec![shop()], has_own_certificate: false });
+        let added = GroupDefinition {
+            balancers: [node(balancer)].into(),
+            domains,
+            ..GroupDefinition::default()
+        };
+        let order = DefineGroup { group: group.parse().unwrap(), added, person: String::new() };
+        ClusterCommand::Settings(SettingsCommand::Define(order))
+    }
+
+    fn watch(mesh: &mut TestCluster) {
+        let (group, incarnation) = (mesh.group.clone(), Incarnation(1));
+        mesh.submit_ok(3, ClusterCommand::WatchBalancer { group, on: true, incarnation });
+    }
+
+    fn mesh_with_balancer_on_n3() -> TestCluster {
+        let mut mesh = TestCluster::new(3, "1");
+        mesh.submit_ok(
+            1,
+            ClusterCommand::RaiseLevel(LevelRaise { level: Level::FIFTH, person: None }),
+        );
+        mesh.submit_ok(1, define("web", 3));
+        watch(&mut mesh);
+        mesh
+    }
+
+    fn group(mesh: &TestCluster) -> &Group {
+        &mesh.cluster.groups()[&mesh.group]
+    }
+
+    fn off(number: u8) -> ClusterCommand {
+        ClusterCommand::Balancers(BalancerCommand::Off {
+            node: node(number),
+            person: String::new(),
+        })
+    }
+
+    fn report(urgency: Option<Urgency>, message: &str) -> ClusterCommand {
+        let state = CertificateState {
+            valid_until: Some(UnixTime(9)),
+            trouble: urgency.map(|it| (it, message.to_owned())),
+        };
+        let report = CertificateReport { answers: LogIndex(7), domains: [(shop(), state)].into() };
+        ClusterCommand::Balancers(BalancerCommand::Certificates("web".parse().unwrap(), report))
+    }
+
+    #[test]
+    fn service_trusts_only_its_balancer_even_while_it_is_off() {
+        let trusted =
+            |mesh: &TestCluster| mesh.cluster.trusted_proxies(&"web".parse().unwrap(), node(1));
+        let mut mesh = mesh_with_balancer_on_n3();
+        mesh.cluster.member_mut(node(3)).unwrap().addresses =
+            ["10.0.0.3:7400", "[fd00::3]:7400"].map(|text| text.parse().unwrap()).into();
+        assert_eq!(trusted(&mesh), [["10.0.0.3", "fd00::3"]]);
+        mesh.submit_ok(1, off(3));
+        assert_eq!(trusted(&mesh), [["10.0.0.3", "fd00::3"]]);
+    }
+
+    #[test]
+    fn a_balancer_is_off_until_its_node_registers_again() {
+        let mut mesh = mesh_with_balancer_on_n3();
+        assert!(mesh.submit(1, off(2)).outcome.is_err());
+        mesh.submit_ok(1, off(3));
+        mesh.submit_ok(1, off(3));
+        assert!(group(&mesh).watchers.is_empty() && group(&mesh).balancers.off.contains(&node(3)));
+        watch(&mut mesh);
+        assert!(group(&mesh).watchers.contains(&node(3)) && group(&mesh).balancers.off.is_empty());
+    }
+
+    #[test]
+    fn removed_balancer_is_lost_until_an_admin_forgets_it() {
+        let mut mesh = mesh_with_balancer_on_n3();
+        mesh.submit_ok(1, off(3));
+        mesh.submit_ok(1, ClusterCommand::Remove { node: node(3), person: String::new() });
+        assert_eq!(group(&mesh).balancers.lost, ["n3".parse().unwrap()].into());
+        let forget = BalancerCommand::Forget { group: mesh.group.clone(), person: String::new() };
+        mesh.submit_ok(1, ClusterCommand::Balancers(forget));
+        assert!(group(&mesh).balancers.lost.is_empty());
+    }
+
+    #[test]
+    fn two_groups_share_a_domain_only_on_different_balancers() {
+        let mut mesh = mesh_with_balancer_on_n3();
+        let refusal = mesh.submit(1, define("blog", 3)).outcome.unwrap_err().to_string();
+        assert!(refusal.contains("web has shop.example on n3"), "{refusal}");
+        mesh.submit_ok(1, define("blog", 2));
+    }
+
+    #[test]
+    fn certificate_problem_raises_an_event_whenever_it_gets_more_urgent() {
+        let mut mesh = mesh_with_balancer_on_n3();
+        assert!(mesh.submit(2, report(None, "")).outcome.is_err(), "n2 is no balancer");
+        let mut observer = Observer::new(&mesh.cluster, UnixTime(0));
+        for (urgency, message, events) in [
+            (Some(Urgency::Awaited), "no record", 0),
+            (None, "", 0),
+            (Some(Urgency::Overdue), "refused", 1),
+            (Some(Urgency::Overdue), "refused again", 0),
+            (Some(Urgency::Expired), "refused again", 1),
+        ] {
+            mesh.submit_ok(3, report(urgency, message));
+            let found = observer.observe_log(&mesh.cluster, UnixTime(0));
+            assert_eq!(
+                found.iter().filter(|it| it.kind == EventKind::CertificateFailing).count(),
+                events,
+                "{message}"
+            );
+        }
+    }
+
+    #[test]
+    fn balancer_encodings_match_golden_file() {
+        let mut mesh = mesh_with_balancer_on_n3();
+        let commands = [
+            ("domains", define("web", 3)),
+            ("certificates", report(Some(Urgency::Ending), "no")),
+            ("off", off(3)),
+        ];
+        let mut values = Vec::from_iter(
+            commands.iter().map(|(name, it)| (*name, baton_base::codec::encode(it))),
+        );
+        mesh.submit_ok(3, report(Some(Urgency::Ending), "no"));
+        mesh.submit_ok(1, off(3));
+        let behind =
+            Some(ExternalBalancer { networks: ["10.0.0.0/24".parse().unwrap()].into(), port: 80 });
+        values.push((
+            "behind",
+            baton_base::codec::encode(&GroupDefinition { behind, ..GroupDefinition::default() }),
+        ));
+        let zones = Some(crate::cluster::zones::ZonePolicy::OneByOne);
+        values.push((
+            "zones",
+            baton_base::codec::encode(&crate::cluster::policy::PolicyChange {
+                zones,
+                ..Default::default()
+            }),
+        ));
+        let moved = ClusterCommand::Describe {
+            addresses: Vec::new(),
+            incarnation: Incarnation(1),
+            zone: Some("a".parse().ok()),
+        };
+        values.push(("zone", baton_base::codec::encode(&moved)));
+        values.push(("balancers", baton_base::codec::encode(&group(&mesh).balancers)));
+        values.push((
+            "unread",
+            baton_base::codec::encode(&crate::agent::balancer::InstanceTraffic::Unread(())),
+        ));
+        crate::golden::assert_matches(
+            "balancers.txt",
+            include_str!("../../../golden/balancers.txt"),
+            &values,
+        );
+    }
+}

@@ -1,0 +1,188 @@
+//! Builds for a key that is on another machine: which server builds, and what the key may have it do.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::group::MemberState;
+use crate::cluster::ownership::KeyRejection;
+use baton_base::codec;
+use baton_base::id::{GroupName, KeyName, NodeId};
+use baton_base::time::UnixTime;
+use baton_mesh::trust::credential::{Credential, Permission, SignedCredential, Signer};
+use baton_mesh::trust::key::Signature;
+use baton_mesh::trust::key::{self, SignaturePurpose};
+use baton_release::trust::release::{self, ReleaseError};
+
+/// Seconds for which a server that has passed a call on could repeat it. The clock of a CI runner may be hours off.
+const REQUEST_TTL_SECS: u64 = 24 * 3600;
+
+/// Call of a key to the server that builds. Any member may pass it on, and none can change it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SignedBuildRequest {
+    /// Server that builds.
+    pub builder: NodeId,
+    /// Group for which it builds.
+    pub group: GroupName,
+    /// Request, in the format of the daemon's API.
+    #[serde(with = "serde_bytes")]
+    pub body: Vec<u8>,
+    at: UnixTime,
+    credential: SignedCredential,
+    signature: Signature,
+}
+
+/// Reason why a server does not build for a key.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BuildRejection {
+    /// The signature is wrong, or the call is for another server.
+    #[error("no key of this mesh has signed the request for this server")]
+    Unsigned,
+    /// The call was recorded, or a clock is wrong.
+    #[error("the clocks of this machine and of the server that builds differ by more than a day")]
+    Stale,
+    /// The key is no longer valid.
+    #[error("the key {0} was revoked, or has expired")]
+    Invalid(KeyName),
+    /// The key lacks a permission.
+    #[error(transparent)]
+    Key(#[from] KeyRejection),
+    /// The group, and so its variables, belong to a service that the key may not release.
+    #[error(transparent)]
+    Service(#[from] ReleaseError),
+    /// The group has got other servers or another builder.
+    #[error("the server that builds for {0} has just changed; run the same command again")]
+    OtherServer(GroupName),
+}
+
+impl SignedBuildRequest {
+    /// Signs a call.
+    pub fn sign(
+        signer: &Signer,
+        at: UnixTime,
+        builder: NodeId,
+        group: GroupName,
+        body: Vec<u8>,
+    ) -> Self {
+        let credential = signer.signed_credential().clone();
+        let call = Self { builder, group, body, at, credential, signature: Signature(Vec::new()) };
+        Self { signature: signer.sign_build_call(&call.signed_bytes()), ..call }
+    }
+
+    fn signed_bytes(&self) -> Vec<u8> {
+        codec::encode(&(self.builder, &self.group, self.at, blake3::hash(&self.body).as_bytes()))
+    }
+}
+
+impl ClusterState {
+    /// Returns the server that builds what is submitted `local_node`: the group's builder, or else one of its own servers. That is the same
+    /// one each time, because it has the cache, and the job of a command that is repeated.
+    pub fn choose_builder(
+        &self,
+        group: &GroupName,
+        local_node: NodeId,
+        is_connected: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        self.builder_of(group).or_else(|| {
+            let members = self.groups.get(group)?.members.iter();
+            let reachable =
+                members.filter(|(node, _)| **node == local_node || is_connected(**node));
+            let best = reachable.min_by_key(|(node, member)| {
+                (**node != local_node, member.standing != MemberState::Counted)
+            });
+            best.map(|(node, _)| *node)
+        })
+    }
+
+    /// Checks that the server `local_node` may answer a call, and returns the newest credential of its key.
+    ///
+    /// # Errors
+    /// See [`BuildRejection`].
+    pub fn check_build_request(
+        &self,
+        now: UnixTime,
+        local_node: NodeId,
+        call: &SignedBuildRequest,
+    ) -> Result<Credential, BuildRejection> {
+        let has_signed = |signer: &Credential| {
+            key::verify(
+                &signer.key.0,
+                SignaturePurpose::BuildCall,
+                &call.signed_bytes(),
+                &call.signature,
+            )
+            .is_ok()
+        };
+        let signer = self.mesh().and_then(|mesh| call.credential.verify(mesh.0).ok());
+        let signer = signer
+            .filter(|signer| call.builder == local_node && has_signed(signer))
+            .ok_or(BuildRejection::Unsigned)?;
+        let (key, group) = (self.credentials.newest(&signer), &call.group);
+        if now.0.abs_diff(call.at.0) > REQUEST_TTL_SECS {
+            return Err(BuildRejection::Stale);
+        }
+        if key.is_revoked() || key.is_expired_at(now) {
+            return Err(BuildRejection::Invalid(key.name.clone()));
+        }
+        // An operator who also releases sets the variables, and runs any program with them.
+        if !key.rights.groups.contains(group) || key.rights.services.is_empty() {
+            super::ownership::check_permission(key, Permission::Build, group)?;
+        }
+        if let Some(service) = self.groups.get(group).and_then(|group| group.service.as_ref()) {
+            release::check(key, service)?;
+        }
+        if self.choose_builder(group, local_node, |_| false) != Some(local_node) {
+            return Err(BuildRejection::OtherServer(group.clone()));
+        }
+        Ok(key.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::command::ClusterCommand;
+    use crate::cluster::tests::test_signer;
+    use crate::cluster::tests::{TestCluster, key, node};
+    use baton_mesh::trust::credential::Rights;
+    use baton_mesh::trust::credential::Scope;
+
+    #[test]
+    fn build_needs_a_valid_key_with_permission_and_a_matching_signature() {
+        let (mut mesh, root) = (TestCluster::new(3, "1"), test_signer().0);
+        let group = mesh.group.clone();
+        let appoint = |rights| Signer::issue(&root, key(90), "ci".parse().unwrap(), rights, None);
+        let call = |rights| {
+            SignedBuildRequest::sign(&appoint(rights), UnixTime(1), node(2), group.clone(), vec![1])
+        };
+        let check = |mesh: &TestCluster, call: &SignedBuildRequest| {
+            mesh.cluster.check_build_request(UnixTime(1), node(2), call).map(drop)
+        };
+        let old = Rights::deployer(Scope::All, Scope::All);
+        let new = Rights { permissions: [Permission::Build].into(), ..old.clone() };
+        let valid = call(new.clone());
+        assert_eq!([&valid, &call(Rights::all())].map(|call| check(&mesh, call)), [Ok(()), Ok(())]);
+        for wrong in [
+            call(old.clone()),
+            call(Rights::for_commands(Scope::All)),
+            call(Rights {
+                deployments: Scope::Only(["other".parse().unwrap()].into()),
+                ..new.clone()
+            }),
+            call(Rights { services: Scope::Only(["other".parse().unwrap()].into()), ..new }),
+            SignedBuildRequest { body: vec![2], ..valid.clone() },
+        ] {
+            assert!(check(&mesh, &wrong).is_err(), "{wrong:?}");
+        }
+        assert_eq!(
+            mesh.cluster.check_build_request(UnixTime(1), node(3), &valid),
+            Err(BuildRejection::Unsigned)
+        );
+        assert_eq!(
+            mesh.cluster.check_build_request(UnixTime(REQUEST_TTL_SECS + 2), node(2), &valid),
+            Err(BuildRejection::Stale)
+        );
+        let credential = SignedCredential::issue(&root, &appoint(old).credential().revocation());
+        mesh.submit_ok(1, ClusterCommand::SetCredential { credential, person: String::new() });
+        assert!(matches!(check(&mesh, &valid), Err(BuildRejection::Invalid(_))));
+    }
+}

@@ -1,0 +1,271 @@
+//! Disruption budget: members that are out of service, and whether one more may follow.
+//!
+//! [`has_room`] is the comparison behind the rules Cap and Admission of `docs/safety.md`. The coordinator calls it
+//! before it proposes a permit, and before it lets a holder begin. Every node calls it again when it applies a grant.
+//!
+//! The cap k(S) applies to a protected set S: a group, or the voters. D(S) are the members of S with an open permit
+//! that [counts](ClusterState::counts_in) in S, and the removed holders that were not fenced. Only maintenance takes a voter away, so D of the
+//! voters has no holders of other permits. U(S), the unavailable members, comes from the coordinator's evidence.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::cluster::ClusterState;
+use crate::cluster::event::CommandRejection;
+use crate::cluster::group::{Group, MemberState};
+use crate::cluster::permit::{Permit, PermitKind};
+use crate::cluster::policy::{Cap, CapError};
+use crate::cluster::rollback::RollbackRule;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId};
+use baton_base::level::Level;
+use baton_base::mutant::{self, Mutant};
+
+/// Returns whether the cap has room for `node` beside the members in `out`: |out ∪ {node}| <= limit.
+///
+/// `out` is U ∪ D for a restart. For a repair it is D, because a repair takes nobody out of service.
+pub fn has_room(limit: u32, out: &BTreeSet<NodeId>, node: NodeId) -> bool {
+    let with_node = out.len() + usize::from(!out.contains(&node));
+    with_node <= limit as usize || mutant::active(Mutant::CapIgnored)
+}
+
+/// Rule by which a group lets one more member go.
+#[derive(Clone, Copy, Debug)]
+pub enum CapRule<'a> {
+    /// At most this many members are out of service.
+    Cap(u32),
+    /// Members that are down already do not use up the cap.
+    Rollback(RollbackRule<'a>),
+    /// The only server of the group may switch its files, and must not restart.
+    FileSwitchOnly,
+}
+
+impl CapRule<'_> {
+    /// Returns the number of permits that may be open at once.
+    pub fn limit(self) -> u32 {
+        match self {
+            Self::Cap(limit) | Self::Rollback(RollbackRule { limit, .. }) => limit,
+            Self::FileSwitchOnly => 1,
+        }
+    }
+
+    /// Returns whether `node` may get a permit of `kind`, given D and U ∪ D.
+    pub fn admits(
+        self,
+        kind: PermitKind,
+        (disrupted, out): (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
+        node: NodeId,
+    ) -> bool {
+        match (kind, self) {
+            (PermitKind::Repair, _) => has_room(self.limit(), disrupted, node),
+            (PermitKind::Restart, Self::Cap(limit)) => has_room(limit, out, node),
+            (PermitKind::Restart, Self::Rollback(rules)) => rules.admits(disrupted, out, node),
+            (PermitKind::Restart, Self::FileSwitchOnly) => false,
+        }
+    }
+}
+
+impl Group {
+    /// Returns the cap for rollouts. A single server that runs two instances side by side has no downtime to allow.
+    fn cap(&self, level: Level) -> Cap {
+        let cap = self.policy.max_unavailable;
+        // No rollout reaches a server that is out of the count, and a dead one cannot report a second port.
+        let is_seamless = self.members.values().all(|member| {
+            let is_out = matches!(member.standing, MemberState::Quarantined | MemberState::Absent);
+            member.ports.side_by_side.is_some() || (is_out && level >= Level::SIXTH)
+        });
+        Cap {
+            allow_downtime: cap.allow_downtime || is_seamless || self.has_downtime_consent(level),
+            ..cap
+        }
+    }
+
+    /// Returns k(S): the number of members that may be out of service at once.
+    ///
+    /// # Errors
+    /// With the present members, the cap allows nobody to go.
+    pub fn limit(&self, level: Level) -> Result<u32, CapError> {
+        self.limit_of(self.cap(level), self.counted().count())
+    }
+
+    /// Returns the limit for so many members. A cap that only the absent ones make impossible, such as 25 % of three, lets
+    /// one go at a time.
+    fn limit_of(&self, cap: Cap, members: usize) -> Result<u32, CapError> {
+        cap.limit(members).or_else(|error| match self.absent().count() {
+            absent if members > 1 && cap.limit(members + absent).is_ok() => Ok(1),
+            _ => Err(error),
+        })
+    }
+
+    /// Returns k(S) as it will be once every new member counts. People plan with this number.
+    ///
+    /// # Errors
+    /// The cap would allow nobody to go. A group whose only member is new is no error, because the first
+    /// installation takes nothing down. Neither does a switch of files.
+    pub fn planned_limit(&self, level: Level) -> Result<u32, CapError> {
+        let cap = self.cap(level);
+        let in_service = self.counted().count();
+        match self.limit_of(cap, self.present().count()) {
+            Err(CapError::SingleServer) if in_service == 0 || self.switches_files => Ok(1),
+            limit => limit,
+        }
+    }
+
+    /// Returns k(S) for maintenance, which takes both instances of a server out of use.
+    ///
+    /// # Errors
+    /// With the present members, the cap allows nobody to go.
+    pub fn maintenance_limit(&self) -> Result<u32, CapError> {
+        self.limit_of(self.policy.max_unavailable, self.counted().count())
+    }
+}
+
+impl ClusterState {
+    /// Returns the rule for a permit in `group`, of its rollout or for maintenance.
+    ///
+    /// # Errors
+    /// With the present members, the cap allows nobody to go.
+    pub fn cap_rule<'a>(
+        &self,
+        group: &'a Group,
+        is_for_rollout: bool,
+    ) -> Result<CapRule<'a>, CapError> {
+        match self.rollback_rule(group).filter(|_| is_for_rollout) {
+            Some(rules) => Ok(CapRule::Rollback(rules)),
+            None => match group.limit(self.level) {
+                Err(CapError::SingleServer) if is_for_rollout && group.switches_files => {
+                    Ok(CapRule::FileSwitchOnly)
+                }
+                limit => limit.map(CapRule::Cap),
+            },
+        }
+    }
+
+    /// Returns whether a permit for `purpose` counts in the group `name`. `None` stands for maintenance, which takes every service
+    /// of the server away. A permit for another group takes nothing from this one, and counts only below the fourth level.
+    pub fn counts_in(&self, purpose: Option<&GroupName>, name: &GroupName) -> bool {
+        purpose.is_none_or(|group| group == name)
+            || self.level < Level::FOURTH
+            || mutant::active(Mutant::GroupsCoupled)
+    }
+
+    /// Returns the groups whose caps a permit of `node` for `purpose` must fit.
+    pub fn groups_of_permit<'a>(
+        &'a self,
+        node: NodeId,
+        purpose: Option<&'a GroupName>,
+    ) -> impl Iterator<Item = (&'a GroupName, &'a Group)> {
+        let groups = self.groups.iter();
+        groups.filter(move |(name, group)| group.counts(node) && self.counts_in(purpose, name))
+    }
+
+    /// Returns the open permits that count in the group `name`, if their holders are members of it.
+    pub fn permits_in<'a>(&'a self, name: &GroupName) -> impl Iterator<Item = &'a Permit> {
+        self.permits.values().filter(move |permit| self.counts_in(permit.group(), name))
+    }
+
+    /// Returns the open permit of `node` that counts in the group `name`. A node has at most one.
+    pub fn permit_in(&self, name: &GroupName, node: NodeId) -> Option<&Permit> {
+        self.permits_in(name).find(|permit| permit.node == node)
+    }
+
+    /// Returns D(S): the holders of open permits that are in `group`, or were in it when they were removed.
+    pub fn disrupted(&self, name: &GroupName, group: &Group) -> BTreeSet<NodeId> {
+        let here = |permit: &&Permit| {
+            group.counts(permit.node) || permit.is_for_group(name) || permit.also_in.contains(name)
+        };
+        let maintenance_counts = !mutant::active(Mutant::MaintenanceUncounted);
+        let counts = |permit: &&Permit| permit.maintenance().is_none() || maintenance_counts;
+        let permits = self.permits_in(name).filter(here).filter(counts);
+        permits.map(|permit| permit.node).collect_set()
+    }
+
+    /// Returns k of the voters: the number that may be away for maintenance at once. The others can still agree. One or
+    /// two voters cannot spare any, and one may go nevertheless: until it is back, there is no quorum and no new permit.
+    pub fn voter_limit(&self) -> u32 {
+        let spare = self.voters.voters.len().saturating_sub(1) / 2;
+        u32::try_from(spare).unwrap_or(u32::MAX).max(1)
+    }
+
+    /// Returns whether `node` is a voter or was chosen to become one, so that its maintenance takes a voter away.
+    pub fn is_or_will_be_voter(&self, node: NodeId) -> bool {
+        let chosen = self.members.get(&node).is_some_and(|member| member.voter.is_some());
+        chosen || self.is_voter(node)
+    }
+
+    /// Returns D of the voters: those with an open permit for maintenance.
+    pub fn voters_in_maintenance(&self) -> BTreeSet<NodeId> {
+        let permits = self.permits.values().filter(|permit| permit.maintenance().is_some());
+        permits
+            .map(|permit| permit.node)
+            .filter(|node| self.is_or_will_be_voter(*node))
+            .collect_set()
+    }
+
+    /// Returns whether `node` may go while the voters in `away` are away. A server that does not vote always may.
+    pub fn can_voters_spare(&self, away: &BTreeSet<NodeId>, node: NodeId) -> bool {
+        !self.is_or_will_be_voter(node)
+            || has_room(self.voter_limit(), away, node)
+            || mutant::active(Mutant::VotersIgnored)
+    }
+
+    /// Returns the other nodes that read the balancers of the same groups as `node`. They are usually load balancers
+    /// themselves, so only one of them may be away for maintenance at once.
+    pub fn other_watchers(&self, node: NodeId) -> BTreeSet<NodeId> {
+        let watched = self.groups.values().filter(|group| group.watchers.contains(&node));
+        watched.flat_map(Group::shared_watchers).filter(|it| *it != node).collect_set()
+    }
+
+    /// Checks whether another reader of the same balancers is in maintenance.
+    pub(super) fn check_watcher_cap(&self, node: NodeId) -> Result<(), CommandRejection> {
+        let in_maintenance = |node: &NodeId| self.is_in_maintenance(*node);
+        match self.other_watchers(node).into_iter().find(in_maintenance) {
+            Some(other) => Err(CommandRejection::WatcherInMaintenance(self.node_name(other))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks whether `node` may get a permit for maintenance, given the voters that do not report.
+    pub(super) fn check_voter_cap(
+        &self,
+        node: NodeId,
+        unreachable: &BTreeSet<NodeId>,
+    ) -> Result<(), CommandRejection> {
+        let mut away = self.voters_in_maintenance();
+        away.extend(unreachable.iter().filter(|node| self.is_voter(**node)));
+        let spared = self.can_voters_spare(&away, node);
+        spared.then_some(()).ok_or(CommandRejection::VotersAway(self.voter_limit()))
+    }
+
+    /// Checks whether `node` may get a permit of `kind` for `purpose`, given the other unavailable members.
+    pub(super) fn check_group_caps(
+        &self,
+        node: NodeId,
+        (purpose, kind): (Option<&GroupName>, PermitKind),
+        unavailable: &BTreeMap<GroupName, BTreeSet<NodeId>>,
+    ) -> Result<(), CommandRejection> {
+        for (name, group) in self.groups_of_permit(node, purpose) {
+            let rule = self.cap_rule(group, purpose.is_some())?;
+            let disrupted = self.disrupted(name, group);
+            let mut out = disrupted.clone();
+            if kind == PermitKind::Restart {
+                let unavailable = unavailable.get(name).ok_or(CommandRejection::NoHealthReports)?;
+                out.extend(unavailable.iter().filter(|node| group.counts(**node)));
+            }
+            if !rule.admits(kind, (&disrupted, &out), node) {
+                return Err(CommandRejection::CapUsedUp {
+                    group: name.clone(),
+                    limit: rule.limit(),
+                });
+            }
+            if let Some(unavailable) = unavailable.get(name).filter(|_| kind == PermitKind::Restart)
+                && let Some(zone) =
+                    self.emptied_zone((group, purpose.is_some()), (&disrupted, unavailable), node)
+            {
+                return Err(CommandRejection::InvalidState(
+                    self.last_in_zone_message(node, name, zone),
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,48 @@
+//! Paths of a site that stay closed after a rollback. A person who goes back for a bug does not mean to publish them again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::cluster::ClusterState;
+use baton_base::id::{GroupName, ReleaseId};
+
+/// Paths that are closed with each release, besides those that it names itself.
+pub type InheritedClosedPaths = BTreeMap<ReleaseId, BTreeSet<String>>;
+
+impl ClusterState {
+    /// Returns what the later releases close, for each release to which a group can go back.
+    ///
+    /// Only completed rollouts count. A release that has closed the front page by mistake must not break its own way back.
+    pub fn inherited_closed_paths(&self, name: &GroupName) -> InheritedClosedPaths {
+        let completed = self.groups.get(name).into_iter().flat_map(|group| &group.completed);
+        let headers = completed.filter_map(|id| Some((*id, &self.releases.get(id)?.header)));
+        let mut all = InheritedClosedPaths::new();
+        for (_, later) in headers.clone().filter(|(_, header)| !header.closed.is_empty()) {
+            let earlier = headers.clone().filter(|(_, header)| {
+                header.service == later.service && header.sequence < later.sequence
+            });
+            earlier.for_each(|(id, _)| {
+                all.entry(id).or_default().extend(later.closed.iter().cloned())
+            });
+        }
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cluster::tests::TestCluster;
+
+    #[test]
+    fn only_a_completed_release_closes_paths_for_the_earlier_ones() {
+        let mut mesh = TestCluster::at_level_6(2);
+        mesh.complete();
+        let earlier = mesh.new_release;
+        let closing = mesh.register_changed(7, |header| header.closed = vec!["vendor".to_owned()]);
+        mesh.roll_out(closing);
+        assert!(mesh.cluster.inherited_closed_paths(&mesh.group).is_empty());
+        mesh.complete();
+        let closed = mesh.cluster.inherited_closed_paths(&mesh.group);
+        assert_eq!(closed[&earlier], ["vendor".to_owned()].into());
+        assert!(!closed.contains_key(&closing));
+    }
+}

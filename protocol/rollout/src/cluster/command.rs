@@ -1,0 +1,636 @@
+//! Commands that the log can contain.
+
+use core::fmt;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::absence::PresenceChange;
+use crate::cluster::balancers::BalancerCommand;
+use crate::cluster::convergence::CatchUp;
+use crate::cluster::departure::Departure;
+use crate::cluster::group::Ports;
+use crate::cluster::group_removal::GroupRemoval;
+use crate::cluster::health::HealthRecord;
+use crate::cluster::job::JobCommand;
+use crate::cluster::level::LevelRaise;
+use crate::cluster::maintenance::{MaintenanceKind, WorkState};
+use crate::cluster::observations::RolloutObservations;
+use crate::cluster::permit::{PermitKind, PermitPhase};
+use crate::cluster::policy::PolicyChange;
+use crate::cluster::rollback::RollbackLimitsCommand;
+use crate::cluster::rollout::HoldReason;
+use crate::cluster::settings::SettingsCommand;
+use crate::cluster::task::TaskOutcome;
+use crate::slot::Slot;
+use baton_base::codec::{self, Field, Variant};
+use baton_base::id::{
+    BootId, Generation, GroupName, Incarnation, KeyId, LogIndex, MaintenanceId, MeshId, MeshName,
+    NodeId, NodeName, Nonce, PermitId, ReleaseId, RevisionId, RolloutId, TaskName, ZoneName,
+};
+use baton_base::level::Level;
+use baton_mesh::membership::NodeAddress;
+use baton_mesh::signed_header::SignedHeader;
+use baton_mesh::trust::certificate::{NodeCertificate, ServerRights, SignedGrant};
+use baton_mesh::trust::credential::SignedCredential;
+use baton_mesh::trust::takeover::SignedTakeover;
+
+/// Change of the replicated state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClusterCommand {
+    /// Founds the mesh. This is the first command of every log.
+    Found {
+        /// Public root key of the mesh.
+        mesh: MeshId,
+        /// Name of the mesh, for people.
+        name: MeshName,
+        /// Founding node.
+        founder: JoinCandidate,
+        /// Level at which the mesh begins.
+        #[serde(with = "codec::mesh_level")]
+        level: Level,
+    },
+    /// Admits a node as a member. Refused if the token is used up, or expired at the time in the log.
+    Admit(JoinCandidate),
+    /// Updates the addresses and the zone of the member that asks.
+    Describe {
+        /// Addresses for other nodes.
+        addresses: Vec<NodeAddress>,
+        /// Incarnation of the member. An earlier one may have had other addresses.
+        incarnation: Incarnation,
+        /// Zone of the member, if that has changed.
+        #[serde(with = "Field::<5>")]
+        zone: Option<Option<ZoneName>>,
+    },
+    /// Announces that a member's daemon has started again. The incarnation must be higher than the last one.
+    Live {
+        /// New incarnation.
+        incarnation: Incarnation,
+    },
+    /// Selects a member to become a voter. The index of this entry becomes the voter's id.
+    AllotVoter {
+        /// Selected member.
+        node: NodeId,
+    },
+    /// Sets the policy of a group, and creates the group if necessary.
+    SetGroup {
+        /// Group to change.
+        group: GroupName,
+        /// Settings to change.
+        change: PolicyChange,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Adds the member that asks to a group, whose service it runs from now on. Creates the group if necessary.
+    JoinGroup {
+        /// Group to join.
+        group: GroupName,
+        /// Ports of the service. A member changes them by sending this command again.
+        ports: Ports,
+        /// Incarnation of the member. An earlier one may have had another configuration.
+        incarnation: Incarnation,
+    },
+    /// Registers a release, so that it can be rolled out.
+    Register {
+        /// Signed header of the release.
+        header: SignedHeader,
+    },
+    /// Starts a rollout.
+    CreateRollout(NewRollout),
+    /// Applies the coordinator's judgment of one group, and grants the permits that follow from it.
+    Decide(Decision),
+    /// Lets the holder take its first disruptive step, if this entry reaches the holder in time.
+    Begin {
+        /// Permit that begins. Only its holder may ask.
+        permit: PermitId,
+        /// Incarnation of the holder.
+        incarnation: Incarnation,
+        /// Number of this request.
+        nonce: Nonce,
+    },
+    /// Closes a permit. The holder's service is back, or was never taken down.
+    Close {
+        /// Permit to close.
+        permit: PermitId,
+        /// Incarnation of the holder.
+        incarnation: Incarnation,
+        /// Proof that the permit may close.
+        proof: CloseProof,
+    },
+    /// Reports that the holder could not bring the release into service.
+    Fail {
+        /// Permit of the holder.
+        permit: PermitId,
+        /// Incarnation of the holder.
+        incarnation: Incarnation,
+        /// Release that failed. The report is refused if the permit is for another release by now.
+        release: ReleaseId,
+        /// Settings with which it failed. The same holds for them.
+        #[serde(with = "Field::<4>")]
+        settings: RevisionId,
+        /// Observed error, for people.
+        reason: String,
+    },
+    /// Counts a new member from now on, because its service has proved ready for the first time. From a stale member, this
+    /// records the release that it has installed by itself.
+    Enroll {
+        /// Group of the member.
+        group: GroupName,
+        /// Release that the member runs.
+        release: ReleaseId,
+        /// Last rollout of the group that the member knows of. Refused if there is a newer one.
+        rollout: Option<RolloutId>,
+        /// Incarnation of the member.
+        incarnation: Incarnation,
+    },
+    /// Steers a rollout, by order of a person.
+    Steer {
+        /// Group of the rollout.
+        group: GroupName,
+        /// Rollout that the order is for. A late order does not affect the next rollout.
+        rollout: RolloutId,
+        /// Index of the stage in the policy. A repeated `Promote` does not promote the next stage as well.
+        stage: usize,
+        /// Order to carry out.
+        order: RolloutOperation,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Closes a permit whose holder cannot close it, by order of a person.
+    Override {
+        /// Permit to close.
+        permit: PermitId,
+        /// Phase of the permit that the person saw. Refused if it has changed, as the holder may be back.
+        phase: PermitPhase,
+        /// Statement that the node is powered off or out of the balancer. Required once the permit has begun.
+        fenced: bool,
+        /// Reason for the order, for the audit log.
+        reason: String,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Removes a node from the mesh. An open permit of the node stays, and still counts against the cap.
+    Remove {
+        /// Node to remove.
+        node: NodeId,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Excludes a node that is unhealthy for long from a group's count, or includes it again.
+    Quarantine {
+        /// Group of the node.
+        group: GroupName,
+        /// Node to exclude or include.
+        node: NodeId,
+        /// `true` starts the quarantine, `false` ends it.
+        on: bool,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Registers or unregisters the member that asks as a watcher of a balancer in front of this group. Without
+    /// fresh reports from all watchers, no member of the group counts as available.
+    WatchBalancer {
+        /// Group behind the balancer. The group must exist.
+        group: GroupName,
+        /// `true` registers the watcher, `false` unregisters it.
+        on: bool,
+        /// Incarnation of the member. An earlier one may have had another configuration.
+        incarnation: Incarnation,
+    },
+    /// Starts a rollout that restarts the service on each member, with the release that the group already has.
+    Restart {
+        /// Group to restart.
+        group: GroupName,
+        /// Group generation that the person saw, for compare-and-set.
+        expected: Generation,
+        /// Person who gave the order.
+        person: String,
+        /// Only member to restart; `None` for all.
+        only: Option<NodeId>,
+    },
+    /// Reports which settings a member has changed since its service was started. A restart applies them.
+    Outdated {
+        /// Group of the service.
+        group: GroupName,
+        /// Names of the changed settings; `None` if there are none.
+        changed: Option<String>,
+        /// Incarnation of the member. An earlier one may have had another configuration.
+        incarnation: Incarnation,
+    },
+    /// Removes the member that asks from a group. Its service no longer counts, and nothing happens to the process.
+    LeaveGroup {
+        /// Group to leave.
+        group: GroupName,
+        /// Incarnation of the member. A later one may have joined again.
+        incarnation: Incarnation,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Settles a task that has failed or was interrupted, and continues its rollout.
+    SettleTask {
+        /// Group of the rollout.
+        group: GroupName,
+        /// Rollout that the person saw.
+        rollout: RolloutId,
+        /// Name of the task.
+        task: TaskName,
+        /// Permit under which the task had run last when the person saw it. Refused if it has run again since.
+        permit: Option<PermitId>,
+        /// `true` if its work is done, `false` if it is to run again.
+        is_done: bool,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Requests a permit for the maintenance of a server.
+    RequestMaintenance {
+        /// Server to take out of service.
+        node: NodeId,
+        /// Command to run, or another description of the work.
+        work: String,
+        /// Person who gave the order.
+        person: String,
+        /// Boot that the work ends, if the work is a reboot.
+        ends_boot: Option<BootId>,
+        /// Kind of the work; `None` below the third level, where its text tells.
+        #[serde(with = "Field::<3>")]
+        kind: Option<MaintenanceKind>,
+    },
+    /// Grants the permit for a maintenance that was requested.
+    GrantMaintenance(MaintenanceGrant),
+    /// Reports the state of the work on a server. If the work is over, this returns the server, or withdraws the request.
+    ReportWork {
+        /// Server of the maintenance.
+        node: NodeId,
+        /// Maintenance that the report is for. A late report does not affect the next one.
+        maintenance: MaintenanceId,
+        /// New state.
+        state: WorkState,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Announces the credential of a key. It replaces an older one of the same key, and so may revoke it.
+    SetCredential {
+        /// Credential that the root key has signed.
+        credential: SignedCredential,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Announces a join token, so that it can be listed and withdrawn before its first use.
+    AnnounceToken {
+        /// Grant that the root key has signed.
+        grant: SignedGrant,
+        /// Person who made the token.
+        person: String,
+    },
+    /// Withdraws a join token. It admits nobody from then on.
+    WithdrawToken {
+        /// Token to withdraw.
+        token: KeyId,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Lets a server take part in more groups than its join token allows.
+    ExtendRights {
+        /// Server that gets the rights.
+        node: NodeId,
+        /// Additional rights.
+        rights: ServerRights,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Records that a server goes on as the only voter. Removes the lost servers, and closes their permits.
+    TakeOver {
+        /// Takeover that the root key has signed.
+        takeover: SignedTakeover,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// Raises the level of the mesh. From then on, older daemons are refused.
+    RaiseLevel(#[serde(with = "Variant::<3>")] LevelRaise),
+    /// Plans the scheduled jobs of a group, or records a step of one run.
+    Job(#[serde(with = "Variant::<4>")] JobCommand),
+    /// Removes a group, or records that a server has stopped its service.
+    RemoveGroup(#[serde(with = "Variant::<4>")] GroupRemoval),
+    /// Records the crashes of a group's service, and which alarms are on.
+    RecordHealth(#[serde(with = "Variant::<4>")] HealthRecord),
+    /// Sets the limits of one rollback.
+    LimitRollback(#[serde(with = "Variant::<4>")] RollbackLimitsCommand),
+    /// Starts a rollout for servers that serve another release than their group.
+    CatchUp(#[serde(with = "Variant::<4>")] CatchUp),
+    /// Takes an absent server out of the count of a group, or counts it again.
+    SetPresence(#[serde(with = "Variant::<4>")] PresenceChange),
+    /// Takes a server out of the mesh, and leaves its join token valid.
+    Depart(#[serde(with = "Variant::<4>")] Departure),
+    /// Defines a group, or changes its settings.
+    Settings(#[serde(with = "Variant::<4>")] SettingsCommand),
+    /// States that a balancer is off or not needed, or reports its certificates.
+    Balancers(#[serde(with = "Variant::<5>")] BalancerCommand),
+}
+
+impl ClusterCommand {
+    /// Returns the texts that people wrote or will read.
+    pub fn texts(&self) -> impl Iterator<Item = &str> {
+        let (first, second) = match self {
+            Self::SetGroup { person, .. }
+            | Self::Steer { person, .. }
+            | Self::Restart { person, .. }
+            | Self::LeaveGroup { person, .. }
+            | Self::ReportWork { person, .. }
+            | Self::SettleTask { person, .. }
+            | Self::SetCredential { person, .. }
+            | Self::AnnounceToken { person, .. }
+            | Self::WithdrawToken { person, .. }
+            | Self::ExtendRights { person, .. }
+            | Self::TakeOver { person, .. }
+            | Self::RemoveGroup(GroupRemoval::Order { person, .. })
+            | Self::LimitRollback(RollbackLimitsCommand { person, .. })
+            | Self::Remove { person, .. }
+            | Self::Balancers(
+                BalancerCommand::Off { person, .. } | BalancerCommand::Forget { person, .. },
+            )
+            | Self::Depart(Departure::Leave { person } | Departure::Dismiss { person, .. })
+            | Self::Quarantine { person, .. } => (Some(person), None),
+            Self::CreateRollout(new) => (Some(&new.person), None),
+            Self::Settings(SettingsCommand::Define(order)) => (Some(&order.person), None),
+            Self::Settings(SettingsCommand::Change(change)) => (Some(&change.person), None),
+            Self::Settings(SettingsCommand::Replace(order)) => (Some(&order.person), None),
+            Self::Settings(SettingsCommand::Suspend(order)) => {
+                (Some(&order.person), order.reason.as_ref())
+            }
+            Self::Settings(SettingsCommand::Lines(order)) => (Some(&order.person), None),
+            Self::Settings(SettingsCommand::Parity(report)) => (Some(&report.person), None),
+            Self::RaiseLevel(rise) => (rise.person.as_ref(), None),
+            Self::Override { reason, person, .. } => (Some(reason), Some(person)),
+            Self::RequestMaintenance { work, person, .. } => (Some(work), Some(person)),
+            Self::Decide(decision) => {
+                (decision.verdict.as_ref().and_then(RolloutVerdict::reason), None)
+            }
+            _ => (None, None),
+        };
+        first.into_iter().chain(second).map(String::as_str)
+    }
+}
+
+/// Node that applies for membership, or founds the mesh.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinCandidate {
+    /// Proof that a token admits the node.
+    pub certificate: NodeCertificate,
+    /// Requested name.
+    pub name: NodeName,
+    /// Failure domain of the node.
+    pub zone: Option<ZoneName>,
+    /// Addresses for other nodes.
+    pub addresses: Vec<NodeAddress>,
+    /// Current incarnation.
+    pub incarnation: Incarnation,
+}
+
+/// Condition under which a group takes a release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schemas", schemars(rename = "Direction"))]
+pub enum RolloutDirection {
+    /// The release is newer than those that the group had, or the one that it has.
+    #[default]
+    Forward,
+    /// The release is newer, and the group never had a rollout of it. So nothing that failed, or that a person has rolled back, is
+    /// deployed again by itself.
+    Once,
+    /// The group completed the release earlier, and goes back to it.
+    Back,
+    /// Like `Forward`, but also in a freeze window. A key that may only deploy cannot order this.
+    Urgent,
+}
+
+/// Request for a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewRollout {
+    /// Group to update.
+    pub group: GroupName,
+    /// Release to roll out.
+    pub release: ReleaseId,
+    /// Group generation that the person saw, for compare-and-set.
+    pub expected: Generation,
+    /// Condition under which the group takes the release.
+    pub direction: RolloutDirection,
+    /// Whether the error guard leaves this rollout alone.
+    #[serde(with = "Field::<4>")]
+    pub skips_guard: bool,
+    /// Whether this rollout goes on without dead servers, and may restart the last one that serves.
+    #[serde(with = "Field::<6>")]
+    pub allow_downtime: bool,
+    /// Person who gave the order.
+    pub person: String,
+}
+
+/// Judgment of one group by the coordinator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Decision {
+    /// Rollout that was judged.
+    pub rollout: RolloutId,
+    /// Generation of the group that was judged. If the generation has changed, the whole decision is refused.
+    pub expected: Generation,
+    /// Change of the rollout's state, if any.
+    pub verdict: Option<RolloutVerdict>,
+    /// Last log entry that the coordinator knew. Grants are refused if a permit was closed later without a proof
+    /// that its holder serves: `unavailable` does not name the nodes that held a permit at that time.
+    pub judged_at: LogIndex,
+    /// Unavailable members (U) of every group that counts a member with a grant to restart. Holders of a permit for
+    /// the same group are left out, because they count anyway. In a large mesh they are nearly all of U.
+    pub unavailable: BTreeMap<GroupName, BTreeSet<NodeId>>,
+    /// Members that already run the rollout's release.
+    pub found_on_target: BTreeSet<NodeId>,
+    /// Members that get a permit.
+    pub grants: BTreeMap<NodeId, PermitKind>,
+    /// Member that gets the permit for the next task of the rollout.
+    pub task: Option<NodeId>,
+    /// Findings that stay with the rollout.
+    #[serde(with = "Field::<4>")]
+    pub findings: RolloutObservations,
+}
+
+/// Permit for maintenance, as the coordinator has judged it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MaintenanceGrant {
+    /// Server to take out of service.
+    pub node: NodeId,
+    /// Request that is granted.
+    pub maintenance: MaintenanceId,
+    /// Last log entry that the coordinator knew, as in a [`Decision`].
+    pub judged_at: LogIndex,
+    /// Unavailable members (U) of every group that counts the server, as in a [`Decision`].
+    pub unavailable: BTreeMap<GroupName, BTreeSet<NodeId>>,
+    /// Voters without a recent report, if the server votes.
+    pub silent_voters: BTreeSet<NodeId>,
+}
+
+/// Change of a rollout's state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutVerdict {
+    /// Starts the next stage.
+    Advance,
+    /// Completes the rollout. Every member runs the release.
+    Done,
+    /// Blocks the rollout until an obstacle is gone. The rollout then continues by itself.
+    Block {
+        /// Obstacle, and how to remove it.
+        reason: String,
+        /// Kind of that reason.
+        #[serde(with = "Field::<6>")]
+        hold: Option<HoldReason>,
+    },
+    /// Continues a blocked rollout, because the obstacle is gone.
+    Unblock,
+    /// Pauses the rollout until a person decides.
+    Pause {
+        /// Reason of the pause, and what to do.
+        reason: String,
+        /// Kind of that reason.
+        #[serde(with = "Field::<6>")]
+        hold: Option<HoldReason>,
+    },
+    /// Turns the rollout back to the previous release.
+    Rollback {
+        /// Reason of the rollback.
+        reason: String,
+    },
+    /// Completes the rollback. Every member that can go back has gone back.
+    RolledBack,
+    /// Switches servers to their green instances. Blue still gets traffic, too.
+    Switch {
+        /// Members whose green instances are proven ready.
+        servers: BTreeSet<NodeId>,
+    },
+    /// Takes the previous instances out of use, because the balancers are seen to send to their successors.
+    CompleteSwitch,
+    /// Continues after a shared failure, or a rollback after its failed server has recovered. Servers that have failed meanwhile try again.
+    Retry(#[serde(with = "Variant::<4>")] ()),
+    /// Returns this server to the previous release for a comparison. The grants of the decision lead there.
+    Compare(#[serde(with = "Variant::<6>")] NodeId),
+}
+
+impl HoldReason {
+    /// Returns the verdict that blocks a rollout for a reason of this kind.
+    pub fn block(self, reason: String) -> RolloutVerdict {
+        RolloutVerdict::Block { reason, hold: Some(self) }
+    }
+
+    /// Returns the verdict that pauses it.
+    pub fn pause(self, reason: String) -> RolloutVerdict {
+        RolloutVerdict::Pause { reason, hold: Some(self) }
+    }
+}
+
+impl fmt::Display for RolloutVerdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Advance => f.write_str("next stage"),
+            Self::Done => f.write_str("done"),
+            Self::Block { reason, .. } => write!(f, "blocked: {reason}"),
+            Self::Unblock => f.write_str("goes on"),
+            Self::Pause { reason, .. } => write!(f, "paused: {reason}"),
+            Self::Rollback { reason } => write!(f, "rolls back: {reason}"),
+            Self::Retry(()) => f.write_str("goes on after a shared failure"),
+            Self::Compare(_) => f.write_str("one server goes back for a comparison"),
+            Self::RolledBack => f.write_str("rolled back"),
+            Self::Switch { servers } => {
+                write!(f, "switch to green on {} of the servers", servers.len())
+            }
+            Self::CompleteSwitch => f.write_str("take the previous instances out of use"),
+        }
+    }
+}
+
+impl RolloutVerdict {
+    /// Returns the reason of the verdict, if it has one.
+    pub fn reason(&self) -> Option<&String> {
+        match self {
+            Self::Block { reason, .. } | Self::Pause { reason, .. } | Self::Rollback { reason } => {
+                Some(reason)
+            }
+            Self::Advance
+            | Self::Done
+            | Self::Unblock
+            | Self::RolledBack
+            | Self::Switch { .. }
+            | Self::Retry(())
+            | Self::Compare(_)
+            | Self::CompleteSwitch => None,
+        }
+    }
+}
+
+/// Order of a person about a rollout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schemas", schemars(rename = "Order"))]
+pub enum RolloutOperation {
+    /// Grants no new permit until the rollout is resumed.
+    Pause,
+    /// Continues a paused rollout.
+    Resume,
+    /// Goes on with the next stage now, whatever the soak and the gates of this one say.
+    Promote,
+    /// Stops the rollout where it is. Open steps are completed, and nothing new starts.
+    Abort,
+    /// Turns the rollout back to the previous release.
+    Rollback,
+}
+
+impl fmt::Display for RolloutOperation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Pause => "pause",
+            Self::Resume => "resume",
+            Self::Promote => "promote",
+            Self::Abort => "abort",
+            Self::Rollback => "roll back",
+        })
+    }
+}
+
+/// Proof that a permit may close.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum CloseProof {
+    /// Service is ready on this release. It has been for `min_healthy` without a restart, and the balancer uses it.
+    Ready {
+        /// Release that runs.
+        release: ReleaseId,
+        /// Rollout that the proof is for. A later rollout may want the same release again.
+        rollout: RolloutId,
+        /// Settings of the process. A rollback may want the same release with other ones.
+        #[serde(with = "Field::<4>")]
+        settings: RevisionId,
+    },
+    /// Disk of the holder shows that no disruptive step was taken.
+    NeverBegan,
+    /// Service is ready as in [`CloseProof::Ready`], on any release. An earlier incarnation of the holder began, and
+    /// the present one has changed nothing.
+    Serves {
+        /// Release that runs.
+        release: ReleaseId,
+        /// Nonce of the last `Begin` that the holder knows of. The proof is void if it has begun again since.
+        begun: Nonce,
+    },
+    /// Maintenance is over, and all services of the holder are ready as in [`CloseProof::Ready`].
+    Restored,
+    /// Maintenance is over, and the holder has put its services back into use. Some are not ready. This closes the
+    /// permit only if a person has returned the server, or if it was ill before the work.
+    LeftUnready,
+    /// Task has ended.
+    TaskEnded(TaskOutcome),
+    /// Green instance has been ready on this release for `min_healthy` without a restart. It gets no traffic yet.
+    Prepared {
+        /// Release of the green instance.
+        release: ReleaseId,
+        /// Slot of the green instance.
+        slot: Slot,
+        /// Rollout that the proof is for.
+        rollout: RolloutId,
+    },
+    /// Holder has drained, and leaves the group.
+    Left(#[serde(with = "Variant::<6>")] ()),
+}

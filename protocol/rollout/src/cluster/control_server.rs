@@ -1,0 +1,52 @@
+//! Control server: one that returns to the previous release while its rollout goes on, so that both releases can be compared.
+
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::permit::Permit;
+use crate::cluster::rollout::{Rollout, RolloutPhase};
+use baton_base::id::{GroupName, NodeId};
+
+/// Times that a server returns in one rollout.
+pub const CONTROLS_MAX: u8 = 2;
+
+impl Rollout {
+    /// Whether a permit leads to the previous release, although the rollout goes forward.
+    pub fn is_control(&self, permit: &Permit) -> bool {
+        self.controls > 0
+            && !self.is_rolling_back()
+            && permit
+                .step()
+                .is_some_and(|step| step.rollout == self.id && step.release != self.release)
+    }
+}
+
+impl ClusterState {
+    /// Turns the open permit of `node` back, if it has one. Otherwise the same decision grants one.
+    pub(super) fn begin_control(
+        &mut self,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let rollout = self.active_mut(name)?;
+        let is_possible = rollout.may_start()
+            && !rollout.is_rolling_back()
+            && !rollout.restart
+            && rollout.switch.is_none()
+            && rollout.controls < CONTROLS_MAX;
+        let previous = rollout.previous.filter(|_| is_possible).ok_or_else(|| {
+            CommandRejection::InvalidState("no server can go back for a comparison".to_owned())
+        })?;
+        (rollout.controls, rollout.phase) = (rollout.controls + 1, RolloutPhase::Forward);
+        let id = rollout.id;
+        let events = self
+            .permits
+            .values_mut()
+            .filter(|permit| permit.node == node && permit.belongs_to(id))
+            .filter_map(|permit| {
+                let step = permit.step_mut()?;
+                (step.release, step.failure) = (previous, None);
+                Some(ClusterEvent::PermitChanged(permit.id, node))
+            });
+        Ok(events.collect())
+    }
+}

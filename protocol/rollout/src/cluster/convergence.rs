@@ -1,0 +1,208 @@
+//! Stale servers: those that have missed a rollout or a rollback which has ended (rule Convergence of `docs/safety.md`).
+//!
+//! A stale server that has no users installs the group's release by itself, which takes nothing away. One that serves needs a
+//! permit, and so a rollout, which the leader starts.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::command::{NewRollout, RolloutDirection};
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::{Group, MemberState};
+use crate::cluster::rollout::{Rollout, RolloutPhase};
+use crate::cluster::signed_command::VerifiedCommand;
+use crate::cluster::task::{RolloutTask, TaskProgress};
+use baton_base::id::{Generation, GroupName, LogIndex, NodeId, ReleaseId};
+use baton_base::level::Level;
+
+/// Name that stands for a person in a rollout that the leader has begun.
+const CATCH_UP_AUTHOR: &str = "baton, for servers that had missed a rollout";
+
+/// Decision of the leader to bring stale servers to the group's release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CatchUp {
+    /// Group of the servers.
+    pub group: GroupName,
+    /// Generation of the group that was judged.
+    pub expected: Generation,
+    /// Servers that run another release. The log does not know that of one whose disk was restored.
+    pub servers: BTreeSet<NodeId>,
+}
+
+impl Rollout {
+    /// Returns whether the rollout has ended with one release for all servers. An aborted one has not.
+    pub fn is_settled(&self) -> bool {
+        matches!(self.phase, RolloutPhase::Done | RolloutPhase::RolledBack { .. })
+    }
+}
+
+impl Group {
+    /// Returns whether the last rollout has ended with one release for all servers.
+    pub fn is_settled(&self) -> bool {
+        self.rollouts.last().is_some_and(Rollout::is_settled)
+    }
+
+    /// Returns the tasks of the group's release that run on each server, and have not run on `node`.
+    pub fn missed_tasks(&self, node: NodeId) -> impl Iterator<Item = &RolloutTask> {
+        self.tasks_on_each_server().filter(move |task| !task.servers.done.contains(&node))
+    }
+
+    fn tasks_on_each_server(&self) -> impl Iterator<Item = &RolloutTask> {
+        let has_run = |rollout: &&Rollout| {
+            Some(rollout.release) == self.stable
+                && rollout.is_settled()
+                && !rollout.tasks.is_empty()
+        };
+        let tasks = self.rollouts.iter().rfind(has_run).into_iter().flat_map(|it| &it.tasks);
+        tasks.filter(|task| task.title.each_server)
+    }
+
+    /// Returns whether a member that last proved `running` has missed a rollout that has ended.
+    fn is_stale(&self, running: Option<ReleaseId>) -> bool {
+        let mut later = self.rollouts.iter().rev().take_while(|it| !it.is_settled());
+        match running {
+            Some(release) => Some(release) != self.stable && !later.any(|it| it.release == release),
+            None => later.next().is_none(),
+        }
+    }
+}
+
+impl ClusterState {
+    /// Returns the release with which `node` is to come back, if its service in the group `name` has no users now.
+    pub fn desired_release(&self, name: &GroupName, node: NodeId) -> Option<ReleaseId> {
+        let group = self.groups.get(name).filter(|_| self.level >= Level::FOURTH)?;
+        let member = group.members.get(&node)?;
+        let moves_back = |rollout: &&Rollout| {
+            rollout.may_start() && !rollout.catches_up && group.is_rolling_back()
+        };
+        let rollback_target = group.active().filter(moves_back).and_then(Rollout::target);
+        let begun = self.permit_in(name, node).filter(|it| it.has_begun());
+        if let Some(step) = begun.and_then(|it| it.step()) {
+            return rollback_target
+                .or(group.stable)
+                .filter(|it| *it == step.release && !step.prepares);
+        }
+        match member.standing {
+            MemberState::New => group.installable(),
+            _ if !group.is_stale(member.running) => rollback_target.or(member.running),
+            // The release must not meet a database that it has not migrated. Only a rollout runs tasks.
+            _ if group.missed_tasks(node).next().is_some() => None,
+            _ => rollback_target.or(group.stable),
+        }
+    }
+
+    /// Records the release that a member has installed by itself.
+    pub(super) fn record_catch_up(
+        &mut self,
+        name: &GroupName,
+        node: NodeId,
+        release: ReleaseId,
+    ) -> Vec<ClusterEvent> {
+        if self.permit_in(name, node).is_some() || self.desired_release(name, node) != Some(release)
+        {
+            return Vec::new();
+        }
+        self.set_running(name, node, Some(release));
+        vec![ClusterEvent::GroupChanged(name.clone())]
+    }
+
+    /// Rolls the release in service out again, for servers that serve another one.
+    pub(super) fn catch_up(
+        &mut self,
+        index: LogIndex,
+        verified: &VerifiedCommand,
+        CatchUp { group: name, expected, servers }: &CatchUp,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let group = self.group(name)?;
+        let release = group.stable.filter(|_| group.is_settled());
+        let release = release
+            .ok_or_else(|| CommandRejection::InvalidState(format!("{name} is not at rest")))?;
+        let tasks = catch_up_tasks(group, release);
+        let new = NewRollout {
+            group: name.clone(),
+            release,
+            expected: *expected,
+            direction: RolloutDirection::Back,
+            person: CATCH_UP_AUTHOR.to_owned(),
+            skips_guard: false,
+            allow_downtime: false,
+        };
+        let events = self.create_rollout(index, verified, &new)?;
+        let rollout = self.active_mut(name)?;
+        (rollout.catches_up, rollout.tasks) = (true, tasks);
+        for (node, member) in self.group_mut(name)?.members_mut() {
+            if servers.contains(node) && member.running == Some(release) {
+                member.running = None;
+            }
+        }
+        Ok(events)
+    }
+}
+
+/// Returns the tasks of `release`, as they are still to run on the members that are behind.
+fn catch_up_tasks(group: &Group, release: ReleaseId) -> Vec<RolloutTask> {
+    let is_up_to_date = |node: &NodeId| {
+        let member = group.members.get(node);
+        member.is_some_and(|member| {
+            member.running == Some(release) || member.standing == MemberState::New
+        })
+    };
+    let again = |task: &RolloutTask| {
+        let mut done = task.servers.done.clone();
+        done.extend(group.present().filter(is_up_to_date));
+        let servers = TaskProgress { done, last: None };
+        RolloutTask { title: task.title.clone(), outcome: None, permit: None, servers }
+    };
+    group.tasks_on_each_server().map(again).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::absence::PresenceChange;
+    use crate::cluster::command::{ClusterCommand, RolloutOperation};
+    use crate::cluster::tests::{TestCluster, node};
+
+    /// Returns a mesh in which node 3 is absent from a rollout that is under way.
+    fn mesh_with_node_3_absent() -> TestCluster {
+        let mut mesh = TestCluster::new(3, "1");
+        mesh.raise_level();
+        let presence = PresenceChange { group: mesh.group.clone(), node: node(3), is_absent: true };
+        mesh.submit_ok(1, ClusterCommand::SetPresence(presence));
+        mesh
+    }
+
+    fn wants_the_new_release(mesh: &TestCluster) -> bool {
+        mesh.cluster.desired_release(&mesh.group, node(3)) == Some(mesh.new_release)
+    }
+
+    #[test]
+    fn only_a_rollout_that_has_ended_with_one_release_makes_a_server_stale() {
+        let mut mesh = mesh_with_node_3_absent();
+        assert!(!wants_the_new_release(&mesh));
+        mesh.complete();
+        assert!(wants_the_new_release(&mesh));
+
+        let mut mesh = mesh_with_node_3_absent();
+        mesh.steer(RolloutOperation::Abort).unwrap();
+        assert!(!wants_the_new_release(&mesh));
+    }
+
+    #[test]
+    fn a_deployment_replaces_a_catch_up() {
+        let mut mesh = mesh_with_node_3_absent();
+        mesh.complete();
+        let expected = mesh.cluster.groups()[&mesh.group].generation;
+        let servers = [node(2)].into();
+        mesh.submit_ok(
+            1,
+            ClusterCommand::CatchUp(CatchUp { group: mesh.group.clone(), expected, servers }),
+        );
+        assert!(mesh.cluster.groups()[&mesh.group].active().is_some_and(|it| it.catches_up));
+        let next = mesh.register_changed(3, |_| ());
+        mesh.roll_out(next);
+        assert_eq!(mesh.cluster.groups()[&mesh.group].active().map(|it| it.release), Some(next));
+    }
+}

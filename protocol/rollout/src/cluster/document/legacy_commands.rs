@@ -1,0 +1,107 @@
+//! Orders by which a mesh below the sixth level gets a document. They can only add to a definition.
+
+use super::replacement::ReplaceDocument;
+use crate::cluster::ClusterState;
+use crate::cluster::command::ClusterCommand;
+use crate::cluster::event::CommandRejection;
+use crate::cluster::policy::{Policy, PolicyChange};
+use crate::cluster::settings::SettingsCommand;
+use crate::cluster::settings::definition::{DefineGroup, GroupDefinition, ServiceLayout};
+use baton_base::codec;
+use baton_base::level::Level;
+
+fn changed<T: PartialEq + Clone>(old: &T, new: &T) -> Option<T> {
+    (old != new).then(|| new.clone())
+}
+
+impl GroupDefinition {
+    /// Returns the parts that `old` lacks.
+    pub(super) fn additions_to(&self, old: &Self) -> Self {
+        Self {
+            layout: ServiceLayout {
+                persist: &self.layout.persist - &old.layout.persist,
+                ..self.layout.clone()
+            },
+            servers: &self.servers - &old.servers,
+            balancers: &self.balancers - &old.balancers,
+            builder: changed(&old.builder, &self.builder).flatten(),
+            domains: changed(&old.domains, &self.domains).flatten(),
+            ..self.clone()
+        }
+    }
+}
+
+fn policy_change(old: &Policy, new: &Policy) -> PolicyChange {
+    let millis = |time: core::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let cap = changed(&old.max_unavailable, &new.max_unavailable);
+    PolicyChange {
+        max_unavailable: cap,
+        allow_half: cap.map(|cap| cap.allow_half),
+        allow_downtime: cap.map(|cap| cap.allow_downtime),
+        min_healthy: changed(&old.min_healthy, &new.min_healthy),
+        allow_unproven: changed(&old.allow_unproven, &new.allow_unproven),
+        strategy: changed(&old.strategy, &new.strategy),
+        stages: changed(&old.stages, &new.stages),
+        soak: changed(&old.soak, &new.soak),
+        keep: changed(&old.keep, &new.keep),
+        gates: changed(&old.gates, &new.gates),
+        on_failure: changed(&old.on_failure, &new.on_failure),
+        freeze: changed(&old.freeze, &new.freeze),
+        time_zone: changed(&old.time_zone, &new.time_zone),
+        jobs: changed(&!old.jobs_off, &!new.jobs_off),
+        service: None,
+        error_guard: changed(&!old.error_guard_off, &!new.error_guard_off),
+        watch_ms: changed(&old.watch, &new.watch).map(millis),
+        absent_after_ms: changed(&old.absent_after, &new.absent_after)
+            .map(|after| after.duration().map_or(0, millis)),
+        zones: changed(&old.zones, &new.zones),
+    }
+}
+
+impl ClusterState {
+    /// Returns the commands that carry out an order at the level of this mesh.
+    ///
+    /// # Errors
+    /// The level is too low for the change, or one of several commands would be refused.
+    pub fn commands_for(
+        &self,
+        replacement: &ReplaceDocument,
+    ) -> Result<Vec<ClusterCommand>, CommandRejection> {
+        if self.level >= Level::SIXTH {
+            return Ok(vec![ClusterCommand::Settings(SettingsCommand::Replace(Box::new(
+                replacement.clone(),
+            )))]);
+        }
+        self.check_change(replacement)?;
+        let ReplaceDocument { group, definition, policy, person, .. } = replacement.clone();
+        let (current, mut commands) = (self.group_or_default(&group), Vec::new());
+        if policy != current.policy || !self.groups.contains_key(&group) {
+            commands.push(ClusterCommand::SetGroup {
+                group: group.clone(),
+                change: policy_change(&current.policy, &policy),
+                person: person.clone(),
+            });
+        }
+        if definition != current.desired_definition() {
+            let addition = DefineGroup {
+                group,
+                added: definition.additions_to(&current.desired_definition()),
+                person,
+            };
+            let mut trial = self.clone();
+            if trial.define(&addition).is_err()
+                || trial.group(&replacement.group)?.desired_definition() != definition
+            {
+                return Err(CommandRejection::NeedsLevel {
+                    needed: Level::SIXTH,
+                    present: self.level,
+                });
+            }
+            commands.push(ClusterCommand::Settings(SettingsCommand::Define(addition)));
+        }
+        commands.iter().try_for_each(|command| {
+            self.check_level(Level::for_frame(&codec::encode(command)), command)
+        })?;
+        Ok(commands)
+    }
+}

@@ -1,0 +1,203 @@
+//! A group as one document, which people read and write in TOML (rule Document of `docs/safety.md`).
+//!
+//! * [`policy`], [`site`]: its tables; [`values`]: their spellings; `text`: the file, and the difference between two
+//! * [`replacement`]: the order that replaces it; `check`: the rules for that; `lowering`: the orders of lower levels
+//! * [`preview`]: the effect on the servers; [`ports`] and `leaving`: changes that reach a server under its permit
+
+mod legacy_commands;
+pub mod policy;
+pub mod ports;
+pub mod preview;
+pub mod replacement;
+mod server_removal;
+pub mod site;
+#[cfg(test)]
+mod tests;
+mod text;
+mod validation;
+pub mod values;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::group::Group;
+use crate::cluster::policy::Policy;
+use crate::cluster::settings::definition::{GroupDefinition, GroupDomains, GroupKind};
+use crate::domain::Domain;
+use crate::external_balancer::{ExternalBalancer, IpNetwork};
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId, NodeName};
+use baton_base::level::Level;
+use policy::PolicyTable;
+use site::SiteSettings;
+pub use text::{DOCUMENT_BYTES_MAX, KeyDifference};
+use values::{list, one, optional};
+
+/// Port of each server's own nginx, unless a person names another.
+pub const DEFAULT_FRONT_PORT: u16 = 80;
+
+/// Settings of a group. A key that is left out has its default.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "schemas", schemars(rename = "Document"))]
+pub struct GroupDocument {
+    /// Name of the group.
+    pub name: GroupName,
+    /// Number of the group's changes when this text was printed. With it, `--yes` overwrites nobody's later change.
+    #[serde(default)]
+    pub generation: Option<u64>,
+    /// Servers that run the service, besides those that have joined by a token or by their `node.toml`.
+    #[serde(default, deserialize_with = "list")]
+    pub servers: BTreeSet<NodeName>,
+    /// Servers whose nginx or HAProxy sends users to the group.
+    #[serde(default, deserialize_with = "list")]
+    pub balancers: BTreeSet<NodeName>,
+    /// Server that builds the releases.
+    #[serde(default, deserialize_with = "optional")]
+    pub builder: Option<NodeName>,
+    /// Programs that run the releases, unless these are plain processes.
+    #[serde(default, deserialize_with = "optional")]
+    pub kind: Option<GroupKind>,
+    /// Port of the service, which `baton.toml` has as `${port}`.
+    #[serde(default, deserialize_with = "optional")]
+    pub port: Option<u16>,
+    /// Port on which a new release starts beside the old one.
+    #[serde(default, deserialize_with = "optional")]
+    pub second_port: Option<u16>,
+    /// Paths that outlast a release.
+    #[serde(default, deserialize_with = "values::kept_paths")]
+    pub persist: BTreeSet<String>,
+    /// Whether each server is meant to have its own files in these paths.
+    #[serde(default, deserialize_with = "one")]
+    pub separate_files: bool,
+    /// Paths in a container whose databases a deployment may discard.
+    #[serde(default, deserialize_with = "list")]
+    pub disposable: BTreeSet<String>,
+    /// Domains that nginx on the balancers serves with HTTPS, the main one first.
+    #[serde(default, deserialize_with = "list")]
+    pub domains: Vec<Domain>,
+    /// Whether they have a certificate from `--certificate`, and none from certbot.
+    #[serde(default, deserialize_with = "one")]
+    pub own_certificate: bool,
+    /// Networks from which a cloud's balancer connects. Each server then has its own nginx.
+    #[serde(default, deserialize_with = "list")]
+    pub behind: BTreeSet<IpNetwork>,
+    /// Port of that nginx; 80 by default.
+    #[serde(default, deserialize_with = "optional")]
+    pub front_port: Option<u16>,
+    /// Settings for each nginx that baton sets up.
+    #[serde(default)]
+    pub site: SiteSettings,
+    /// Rules for rollouts.
+    #[serde(default)]
+    pub policy: PolicyTable,
+}
+
+impl GroupDocument {
+    /// Returns a document with all defaults.
+    pub fn new(name: &GroupName) -> Self {
+        Self { policy: PolicyTable::default(), ..ClusterState::default().document(name) }
+    }
+
+    /// Returns the outer balancer, if there is one.
+    pub fn external_balancer(&self) -> Option<ExternalBalancer> {
+        (!self.behind.is_empty()).then(|| ExternalBalancer {
+            networks: self.behind.clone(),
+            port: self.front_port.unwrap_or(DEFAULT_FRONT_PORT),
+        })
+    }
+
+    /// Replaces the outer balancer.
+    pub fn set_external_balancer(&mut self, behind: Option<ExternalBalancer>) {
+        self.front_port = behind.as_ref().map(|behind| behind.port);
+        self.behind = behind.map(|behind| behind.networks).unwrap_or_default();
+    }
+
+    /// Returns whether baton writes the whole site on the balancers.
+    pub fn has_balancer_site(&self) -> bool {
+        self.site.default_server || !self.domains.is_empty()
+    }
+
+    /// Returns the domains with the kind of their certificate.
+    pub fn served_domains(&self) -> GroupDomains {
+        GroupDomains {
+            names: self.domains.clone(),
+            has_own_certificate: self.own_certificate && !self.domains.is_empty(),
+        }
+    }
+}
+
+impl ClusterState {
+    /// Returns the document of a group. For one that does not exist, it has the defaults.
+    pub fn document(&self, name: &GroupName) -> GroupDocument {
+        let group = self.group_or_default(name);
+        GroupDocument {
+            generation: (self.level >= Level::SIXTH).then_some(group.settings.edits.generation),
+            ..self.build_document(name, &group.desired_definition(), &group.policy)
+        }
+    }
+
+    /// Returns the number by which a change names the document that it replaces. Below the sixth level, the log counts no changes,
+    /// and a hash of the text stands in.
+    pub fn document_generation(&self, name: &GroupName) -> u64 {
+        let document = self.document(name);
+        document.generation.unwrap_or_else(|| {
+            let [a, b, c, d, ..] = *blake3::hash(document.to_toml().as_bytes()).as_bytes();
+            u32::from_le_bytes([a, b, c, d]).into()
+        })
+    }
+
+    fn group_or_default(&self, name: &GroupName) -> Group {
+        self.groups.get(name).cloned().unwrap_or_else(|| Group::for_level(self.level))
+    }
+
+    fn names_of<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) -> BTreeSet<NodeName> {
+        nodes
+            .into_iter()
+            .filter_map(|node| Some(self.members.get(node)?.name.clone()))
+            .collect_set()
+    }
+
+    fn build_document(
+        &self,
+        name: &GroupName,
+        definition: &GroupDefinition,
+        policy: &Policy,
+    ) -> GroupDocument {
+        let GroupDefinition {
+            layout,
+            servers,
+            balancers,
+            builder,
+            domains,
+            behind,
+            disposable,
+            site,
+        } = definition.clone();
+        let domains = domains.unwrap_or_default();
+        GroupDocument {
+            name: name.clone(),
+            generation: None,
+            servers: self.names_of(&servers),
+            balancers: self.names_of(&balancers),
+            builder: self
+                .names_of(&builder.and_then(|location| self.resolve_builder(location)))
+                .pop_first(),
+            kind: layout.kind,
+            port: layout.port,
+            second_port: layout.second_port,
+            persist: layout.persist,
+            separate_files: layout.separate_files == Some(true),
+            disposable: disposable.unwrap_or_default(),
+            own_certificate: domains.has_own_certificate && !domains.names.is_empty(),
+            domains: domains.names,
+            front_port: behind.as_ref().map(|behind| behind.port),
+            behind: behind.map(|behind| behind.networks).unwrap_or_default(),
+            site,
+            policy: policy.into(),
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! Order that replaces the document of a group, and the count of its changes.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::GroupDocument;
+use super::ports::slot_ports;
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::policy::Policy;
+use crate::cluster::settings::definition::{BuildLocation, GroupDefinition, ServiceLayout};
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId, NodeName};
+use baton_base::level::Level;
+use baton_base::time::UnixTime;
+use baton_mesh::trust::credential::Credential;
+use baton_spec::time_zone::TimeZone;
+
+/// Order that replaces a document. It has the servers by their ids, and the time zone with its rule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplaceDocument {
+    /// Group to create or change.
+    pub group: GroupName,
+    /// Generation with which the new document was compared.
+    pub expected: u64,
+    /// Generation that the person's file names.
+    pub printed_at: Option<u64>,
+    /// New definition.
+    pub definition: GroupDefinition,
+    /// New policy.
+    pub policy: Policy,
+    /// Person who gave the order.
+    pub person: String,
+}
+
+/// Traces of the changes of a document.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DocumentEdits {
+    /// Number of changes.
+    pub generation: u64,
+    /// Generation in the file that has made the last change, and the person. That person's file is still up to date.
+    pub(super) last_file: Option<(u64, String)>,
+    /// Servers that the document has lost, and that serve until their turn.
+    pub leaving: BTreeSet<NodeId>,
+    /// Servers that have left in this way. Their `node.toml` does not bring them back.
+    pub dismissed: BTreeSet<NodeId>,
+    /// Ports that the servers had before the last change of a port.
+    pub former_ports: BTreeSet<u16>,
+}
+
+impl ClusterState {
+    /// Returns the order that replaces the generation `expected` with a document. `time_zone` finds the rule for a name.
+    ///
+    /// # Errors
+    /// The document names a server or a time zone that does not exist.
+    pub fn build_replacement(
+        &self,
+        (document, expected): (&GroupDocument, u64),
+        time_zone: impl FnOnce(&str) -> Result<TimeZone, String>,
+        person: String,
+    ) -> Result<ReplaceDocument, CommandRejection> {
+        let (group, before) =
+            (self.group_or_default(&document.name), self.document(&document.name));
+        let id = |name: &NodeName| {
+            let found = self.members.iter().find(|(_, member)| member.name == *name);
+            found.map(|(node, _)| *node).ok_or_else(|| {
+                let mut known =
+                    Vec::from_iter(self.members.values().map(|member| member.name.as_str()));
+                known.sort_unstable();
+                CommandRejection::InvalidState(format!(
+                    "there is no server {name}. The mesh has {}",
+                    baton_base::text::shorten(&known.join(", "), 300)
+                ))
+            })
+        };
+        if document.front_port.is_some() && document.behind.is_empty() {
+            return Err(CommandRejection::InvalidState("front_port needs behind".to_owned()));
+        }
+        let GroupDocument { port, second_port, persist, kind, disposable, site, .. } =
+            document.clone();
+        let old = group.desired_definition();
+        // The log has two forms for some empty values. A setting that stays keeps its form.
+        let mut definition = GroupDefinition {
+            layout: ServiceLayout { port, second_port, persist, kind, ..old.layout },
+            servers: document.servers.iter().map(id).collect::<Result<_, _>>()?,
+            balancers: document.balancers.iter().map(id).collect::<Result<_, _>>()?,
+            behind: document.external_balancer(),
+            disposable: Some(disposable).filter(|paths| !paths.is_empty()),
+            site,
+            ..old
+        };
+        definition.layout.keeps_directory |=
+            !before.persist.is_empty() && document.persist.is_empty();
+        if document.separate_files != before.separate_files {
+            definition.layout.separate_files = Some(document.separate_files);
+        }
+        if document.builder != before.builder {
+            definition.builder = Some(
+                document
+                    .builder
+                    .as_ref()
+                    .map(id)
+                    .transpose()?
+                    .map_or(BuildLocation::Any, BuildLocation::Server),
+            );
+        }
+        if document.served_domains() != before.served_domains() {
+            definition.domains = Some(document.served_domains());
+        }
+        let zone = match &document.policy.time_zone {
+            name if *name == group.policy.time_zone.name => group.policy.time_zone,
+            name => time_zone(name)
+                .map_err(|reason| CommandRejection::Policy(format!("time_zone: {reason}")))?,
+        };
+        Ok(ReplaceDocument {
+            group: document.name.clone(),
+            expected,
+            printed_at: document.generation,
+            definition,
+            policy: document.policy.to_policy(zone),
+            person,
+        })
+    }
+
+    /// Checks the right for each changed field. Whoever names servers could run code on those of any group.
+    pub(in crate::cluster) fn check_editor(
+        &self,
+        now: UnixTime,
+        operator: Option<&Credential>,
+        replacement: &ReplaceDocument,
+    ) -> Result<(), CommandRejection> {
+        let (old, new) = (
+            self.group_or_default(&replacement.group).desired_definition(),
+            &replacement.definition,
+        );
+        let keeps_servers = (&old.servers, &old.balancers, old.builder)
+            == (&new.servers, &new.balancers, new.builder);
+        self.check_operator(now, operator, keeps_servers.then_some(&replacement.group))?;
+        self.domains_of_other_groups(&replacement.group, new)
+            .iter()
+            .try_for_each(|(other, _)| self.check_operator(now, operator, Some(other)))
+    }
+
+    /// Describes an order for the audit log, before it is applied.
+    pub(in crate::cluster) fn describe_replacement(
+        &self,
+        ReplaceDocument { group, definition, policy, .. }: &ReplaceDocument,
+    ) -> String {
+        let verb = if *definition == self.group_or_default(group).desired_definition() {
+            "change the policy of"
+        } else {
+            "define"
+        };
+        let differences =
+            self.document(group).differences(&self.build_document(group, definition, policy));
+        let changes = String::from_iter(differences.iter().map(|change| format!("; {change}")));
+        baton_base::text::shorten(
+            &format!("{verb} group {group}{changes}"),
+            baton_base::limits::REASON_BYTES_MAX,
+        )
+    }
+
+    /// Applies any order about a document, and counts the change if there is one.
+    pub(in crate::cluster) fn edit_document(
+        &mut self,
+        name: &GroupName,
+        file: Option<(u64, String)>,
+        apply: impl FnOnce(&mut Self) -> Result<Vec<ClusterEvent>, CommandRejection>,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let before = self.document(name);
+        let events = apply(self)?;
+        if self.level >= Level::SIXTH && self.document(name) != before {
+            let edits = &mut self.group_mut(name)?.settings.edits;
+            (edits.generation, edits.last_file) = (edits.generation + 1, file);
+        }
+        Ok(events)
+    }
+
+    pub(in crate::cluster) fn replace_document(
+        &mut self,
+        replacement: &ReplaceDocument,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        self.check_change(replacement)?;
+        let file =
+            replacement.printed_at.map(|generation| (generation, replacement.person.clone()));
+        let mut events = self.edit_document(&replacement.group, file, |cluster| {
+            cluster.store_document(replacement)
+        })?;
+        for (other, domain) in
+            self.domains_of_other_groups(&replacement.group, &replacement.definition)
+        {
+            events.extend(self.edit_document(&other, None, |cluster| {
+                let (index, group) = (cluster.applied, cluster.group_mut(&other)?);
+                for domains in group
+                    .settings
+                    .definition
+                    .iter_mut()
+                    .flat_map(|definition| &mut definition.domains)
+                {
+                    domains.names.retain(|name| *name != domain);
+                    domains.has_own_certificate &= !domains.names.is_empty();
+                    group.balancers.request_reports(index, &domains.names);
+                }
+                Ok(vec![ClusterEvent::GroupChanged(other.clone())])
+            })?);
+        }
+        Ok(events)
+    }
+
+    fn store_document(
+        &mut self,
+        replacement: &ReplaceDocument,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let (name, new, index) = (&replacement.group, &replacement.definition, self.applied);
+        let group = self.group_or_new(name)?;
+        let old = group.desired_definition();
+        if old != *new || group.policy != replacement.policy {
+            (group.policy, group.generation) =
+                (replacement.policy.clone(), group.generation.next());
+        }
+        if old != *new {
+            // A node whose balancer still has the group registers again.
+            for node in old.balancers.difference(&new.balancers) {
+                group.watchers.remove(node);
+                group.balancers.remove_node(*node, None);
+            }
+            if old.behind.is_some() && new.behind.is_none() {
+                group.watchers.clear();
+            }
+            if let Some(domains) = new
+                .domains
+                .as_ref()
+                .filter(|_| (&old.domains, &old.balancers) != (&new.domains, &new.balancers))
+            {
+                group.balancers.request_reports(index, &domains.names);
+            }
+            let edits = &mut group.settings.edits;
+            if old.layout.loses_port(&new.layout) {
+                let announced = group.members.values().flat_map(|member| slot_ports(member.ports));
+                edits.former_ports = announced
+                    .chain([old.layout.port, old.layout.second_port])
+                    .flatten()
+                    .collect_set();
+            }
+            edits.leaving.extend(old.servers.difference(&new.servers));
+            group.settings.definition =
+                Some(GroupDefinition { servers: &new.servers | &edits.leaving, ..new.clone() });
+            self.admit_servers(name, &(&new.servers - &old.servers))?;
+        }
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+}

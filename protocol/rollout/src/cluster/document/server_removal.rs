@@ -1,0 +1,92 @@
+//! Servers that a group's document has lost (rule Leaving of `docs/safety.md`).
+//!
+//! A server that counts goes in a restart of its own: it drains under that permit, and closes it without a start. Any other goes at once.
+//! Either then stops the service as for a removed group.
+
+use std::collections::BTreeSet;
+
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::Group;
+use crate::cluster::permit::Permit;
+use crate::cluster::settings::definition::GroupDefinition;
+use baton_base::id::{GroupName, NodeId};
+use baton_base::mutant::{self, Mutant};
+
+impl Group {
+    /// Returns the definition without the servers that are about to leave.
+    pub(in crate::cluster) fn desired_definition(&self) -> GroupDefinition {
+        let definition = self.settings.definition.clone().unwrap_or_default();
+        GroupDefinition {
+            servers: &definition.servers - &self.settings.edits.leaving,
+            ..definition
+        }
+    }
+
+    /// Returns whether the last rollout takes `node` out of the group. Another server must stay for the users.
+    pub fn is_draining_to_leave(&self, node: NodeId) -> bool {
+        let leaving = &self.settings.edits.leaving;
+        leaving.contains(&node)
+            && self.rollouts.last().is_some_and(|rollout| rollout.only == Some(node))
+            && self.counted().any(|other| !leaving.contains(&other))
+    }
+}
+
+impl ClusterState {
+    /// Takes the servers that an order has named into a group, also those that were to leave it.
+    pub(in crate::cluster) fn admit_servers(
+        &mut self,
+        name: &GroupName,
+        servers: &BTreeSet<NodeId>,
+    ) -> Result<(), CommandRejection> {
+        for node in servers {
+            self.member_mut(*node)?.admitted_to.insert(name.clone());
+            let edits = &mut self.group_mut(name)?.settings.edits;
+            edits.leaving.remove(node);
+            edits.dismissed.remove(node);
+        }
+        Ok(())
+    }
+
+    /// Takes the holder of a permit out of its group, because it has drained.
+    pub(in crate::cluster) fn dismiss_holder(
+        &mut self,
+        permit: &Permit,
+    ) -> Result<ClusterEvent, CommandRejection> {
+        let name = permit.group().filter(|name| {
+            self.groups.get(*name).is_some_and(|group| group.is_draining_to_leave(permit.node))
+        });
+        self.dismiss(name.ok_or(CommandRejection::Permit(permit.id))?, permit.node)
+    }
+
+    /// Takes the servers out that need no turn. Any command may bring that about, such as a quarantine.
+    pub(in crate::cluster) fn dismiss_uncounted(&mut self) -> Vec<ClusterEvent> {
+        let leaving = self.groups.iter().flat_map(|(name, group)| {
+            group.settings.edits.leaving.iter().map(move |node| (name, group, *node))
+        });
+        let due = leaving.filter(|(name, group, node)| {
+            (!group.counts(*node) || mutant::active(Mutant::LeavesUndrained))
+                && self.permit_in(name, *node).is_none()
+        });
+        let due = Vec::from_iter(due.map(|(name, _, node)| (name.clone(), node)));
+        due.into_iter().filter_map(|(name, node)| self.dismiss(&name, node).ok()).collect()
+    }
+
+    fn dismiss(
+        &mut self,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Result<ClusterEvent, CommandRejection> {
+        self.member_mut(node)?.admitted_to.remove(name);
+        // A grant that was judged before this entry has counted the server in N.
+        self.closed_unproven = self.applied;
+        let group = self.group_mut(name)?;
+        group.settings.remove_server(node);
+        group.settings.edits.dismissed.insert(node);
+        group.generation = group.generation.next();
+        if group.members_mut().remove(&node).is_some() {
+            self.removed_groups.entry(name.clone()).or_default().insert(node);
+        }
+        Ok(ClusterEvent::GroupChanged(name.clone()))
+    }
+}

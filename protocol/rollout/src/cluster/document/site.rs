@@ -1,0 +1,52 @@
+//! Table `[site]` of a group. A server gets these values from a command of root, and never from its daemon.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::values::{ByteSize, ConfigDuration, list, one, optional};
+use crate::external_balancer::IpNetwork;
+
+/// Networks of a CDN. CloudFront has about 200.
+pub const CDN_NETWORKS_MAX: usize = 512;
+
+/// Longest time limit of a request.
+const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// Settings for each nginx that baton sets up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default, deny_unknown_fields)]
+pub struct SiteSettings {
+    /// Time for which the service may be silent during a request; 1h by default.
+    #[serde(deserialize_with = "optional")]
+    pub request_timeout: Option<ConfigDuration>,
+    /// Size of the largest body of a request; 100MB by default.
+    #[serde(deserialize_with = "optional")]
+    pub max_upload: Option<ByteSize>,
+    /// Networks of a CDN, whose `X-Forwarded-For` names the client.
+    #[serde(deserialize_with = "list")]
+    pub cdn: BTreeSet<IpNetwork>,
+    /// Whether nginx on the balancers serves the group without a domain: by HTTP, for each name that no other site has.
+    #[serde(deserialize_with = "one")]
+    pub default_server: bool,
+}
+
+impl SiteSettings {
+    /// Checks the values.
+    ///
+    /// # Errors
+    /// A value is refused, for the returned reason.
+    pub fn check(&self) -> Result<(), String> {
+        let is_valid = |ConfigDuration(time)| {
+            !time.is_zero() && time.subsec_nanos() == 0 && time <= REQUEST_TIMEOUT_MAX
+        };
+        if !self.request_timeout.is_none_or(is_valid) {
+            return Err("request_timeout is a whole number of seconds, from 1s to 7d".to_owned());
+        }
+        (self.cdn.len() <= CDN_NETWORKS_MAX)
+            .then_some(())
+            .ok_or_else(|| format!("cdn has up to {CDN_NETWORKS_MAX} networks"))
+    }
+}

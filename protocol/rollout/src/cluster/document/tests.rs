@@ -1,0 +1,326 @@
+use core::time::Duration;
+
+use proptest::prelude::*;
+use proptest::sample::{select, subsequence};
+use proptest::test_runner::RngSeed;
+
+use super::preview::{RemovedItem, ServerPreflight};
+use super::replacement::ReplaceDocument;
+use super::*;
+use crate::cluster::command::{CloseProof, ClusterCommand};
+use crate::cluster::event::CommandRejection;
+use crate::cluster::level::LevelRaise;
+use crate::cluster::permit::PermitKind;
+use crate::cluster::policy::PolicyChange;
+use crate::cluster::settings::SettingsCommand;
+use crate::cluster::singleton_lease::LeaseChange;
+use crate::cluster::suspension::{SuspensionCommand, SuspensionKind};
+use crate::cluster::tests::test_signer;
+use crate::cluster::tests::{TestCluster, key, node};
+use baton_base::id::Incarnation;
+use baton_mesh::trust::credential::{Rights, Scope, Signer};
+
+const SHOP: &str =
+    "name = 'web'\nservers = 'n1,n2,n3'\nport = 8000\nbalancers = 'n1'\ndomains = 'shop.example'\n";
+
+fn read(text: &str) -> GroupDocument {
+    GroupDocument::from_toml(text).unwrap()
+}
+
+impl TestCluster {
+    fn idle_at_level(level: Level) -> Self {
+        let mut mesh = Self::new(3, "1");
+        mesh.submit_ok(1, ClusterCommand::RaiseLevel(LevelRaise { level, person: None }));
+        mesh.complete();
+        mesh
+    }
+
+    fn with_shop() -> Self {
+        let mut mesh = Self::idle_at_level(Level::SIXTH);
+        mesh.apply(&read(SHOP)).unwrap();
+        mesh
+    }
+
+    fn replacement_for(
+        &self,
+        document: &GroupDocument,
+    ) -> Result<ReplaceDocument, CommandRejection> {
+        self.cluster.build_replacement(
+            (document, self.cluster.document_generation(&document.name)),
+            |_| Err("unknown".to_owned()),
+            "ann".to_owned(),
+        )
+    }
+
+    fn submit_replacement(
+        &mut self,
+        replacement: &ReplaceDocument,
+    ) -> Result<(), CommandRejection> {
+        self.cluster
+            .commands_for(replacement)?
+            .into_iter()
+            .try_for_each(|command| self.submit(1, command).outcome.map(drop))
+    }
+
+    fn apply(&mut self, document: &GroupDocument) -> Result<(), CommandRejection> {
+        self.submit_replacement(&self.replacement_for(document)?)
+    }
+}
+
+fn documents() -> impl Strategy<Value = String> {
+    let parts: [&'static [&'static str]; 11] = [
+        &[
+            "port = 8000",
+            "port = 9000",
+            "port = 8000\nsecond_port = 8001",
+            "port = 8001\nsecond_port = 9001",
+        ],
+        &["", "", "", "kind = 'docker'"],
+        &["", "builder = 'n3'"],
+        &[
+            "",
+            "persist = ['uploads']\nseparate_files = true",
+            "persist = ['a', 'none']",
+            "disposable = ['/a.db']",
+        ],
+        &[
+            "",
+            "balancers = ['n1']",
+            "balancers = ['n1', 'n2']\ndomains = ['b.example', 'a.example']",
+            "balancers = ['n2']\ndomains = ['a.example']\nown_certificate = true",
+            "behind = ['10.0.0.0/8']\nfront_port = 81",
+        ],
+        &["", "", "[site]\nmax_upload = '1536MB'\nrequest_timeout = '90s'\ncdn = ['fd00::/8']"],
+        &["[policy]"],
+        &["", "max_unavailable = '1'", "max_unavailable = '2,70%'\nallow_half = true"],
+        &[
+            "",
+            "strategy = 'canary'\nstages = [5, 100]\ngates = ['approval']\nsoak = '1500ms'",
+            "keep = '1h'\non_failure = 'pause'",
+        ],
+        &[
+            "",
+            "absent_after = 'never'\njobs = false\nfreeze = ['Fri 15:00..Mon 08:00']",
+            "min_healthy = '0s'\nallow_unproven = true",
+        ],
+        &["", "zones = 'ignore'\nwatch = '1m'\nerror_guard = false\nallow_downtime = true"],
+    ];
+    (subsequence(vec!["n1", "n2", "n3"], 0..=3), parts.map(select))
+        .prop_map(|(servers, lines)| format!("servers = {servers:?}\n{}", lines.join("\n")))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 300, rng_seed: RngSeed::Fixed(6), ..ProptestConfig::default() })]
+
+    #[test]
+    fn document_is_applied_completely_or_not_at_all(
+        texts in [documents(), documents()],
+        name in select(&["web", "new"][..]),
+        level in select(&[Level::FIFTH, Level::SIXTH, Level::SIXTH][..]),
+    ) {
+        let mut mesh = TestCluster::idle_at_level(level);
+        for text in texts {
+            let (document, before) = (read(&format!("name = '{name}'\n{text}")), mesh.cluster.clone());
+            if let Err(refusal) = mesh.apply(&document) {
+                prop_assert!(name == "web" || level < Level::SIXTH, "an idle group takes each document: {refusal}");
+                prop_assert_eq!((mesh.cluster.groups(), mesh.cluster.members()), (before.groups(), before.members()));
+                continue;
+            }
+            let (shown, applied) = (read(&mesh.cluster.document(&document.name).to_toml()), mesh.cluster.clone());
+            prop_assert_eq!(GroupDocument { generation: None, ..shown.clone() }, document);
+            prop_assert_eq!(&serde_json::from_str::<GroupDocument>(&serde_json::to_string(&shown).unwrap()).unwrap(), &shown);
+            prop_assert_eq!(mesh.apply(&shown), Ok(()));
+            prop_assert_eq!(mesh.cluster.groups(), applied.groups());
+        }
+    }
+}
+
+#[test]
+fn alternative_spellings_parse_to_the_same_document() {
+    let typed = "\u{feff}name = 'web'\r\nservers = ' n2, n1,'\r\nport = '8000'\r\nsecond_port = 'none'\r\nkind = 'PHP'\r\npersist = './uploads/'\r\n\
+                 domains = ['https://Bücher.example/']\r\n[site]\r\nmax_upload = '1.5 GiB'\r\n[policy]\r\nmax_unavailable = 2\r\n\
+                 strategy = 'Blue_Green'\r\nstages = ['100 %']\r\njobs = 'off'\r\nsoak = '1 min'";
+    let clean = "name = 'web'\nservers = ['n1', 'n2']\nport = 8000\nkind = 'php'\npersist = ['uploads']\ndomains = ['xn--bcher-kva.example']\n\
+                 site.max_upload = '1536MB'\npolicy = { max_unavailable = '2', strategy = 'blue-green', jobs = false, soak = '60s' }";
+    assert_eq!(read(typed), read(clean));
+}
+
+#[test]
+fn parse_error_names_the_line() {
+    for (line, expected_text) in [
+        ("prot = 1", "unknown key `prot`"),
+        ("port = 70000", "1 to 65535"),
+        ("site.max_upload = 5", "its unit"),
+        ("policy.sock = '1s'", "`soak`"),
+    ] {
+        let error = GroupDocument::from_toml(&format!("name = 'web'\n\n{line}")).unwrap_err();
+        assert!(error.contains("line 3") && error.contains(expected_text), "{error}");
+    }
+}
+
+#[test]
+fn overwriting_another_admins_change_is_detected() {
+    let mut mesh = TestCluster::with_shop();
+    let mut file = mesh.cluster.document(&mesh.group);
+    let overwrites = |mesh: &TestCluster, file: &GroupDocument| {
+        mesh.cluster.preview(&mesh.replacement_for(file).unwrap(), &[].into()).unwrap().overwrites
+    };
+    for path in ["a", "b"] {
+        file.persist.insert(path.to_owned());
+        assert!(!overwrites(&mesh, &file), "the file has made each change since it was printed");
+        mesh.apply(&file).unwrap();
+    }
+    let late = mesh.replacement_for(&file).unwrap();
+    let change = PolicyChange { soak: Some(Duration::from_secs(1)), ..PolicyChange::default() };
+    mesh.submit_ok(
+        1,
+        ClusterCommand::SetGroup { group: mesh.group.clone(), change, person: "bob".to_owned() },
+    );
+    assert!(overwrites(&mesh, &file));
+    assert!(matches!(mesh.submit_replacement(&late), Err(CommandRejection::Stale(_))));
+}
+
+#[test]
+fn each_changed_field_needs_its_right() {
+    let mut mesh = TestCluster::with_shop();
+    mesh.apply(&read("name = 'blog'\nbalancers = 'n1'\ndomains = 'blog.example'")).unwrap();
+    let rights = Rights::for_commands(Scope::Only([mesh.group.clone()].into()));
+    let signer = Signer::issue(&test_signer().0, key(90), "bob".parse().unwrap(), rights, None);
+    let may = |old, new| {
+        let commands = mesh
+            .cluster
+            .commands_for(&mesh.replacement_for(&read(&SHOP.replace(old, new))).unwrap())
+            .unwrap();
+        mesh.cluster
+            .check_author(mesh.now, node(1), Some(signer.credential()), &commands[0])
+            .is_ok()
+    };
+    assert!(may("8000", "9000") && may("shop.", "other."));
+    assert!(
+        !may(",n3", "")
+            && !may("'n1'", "'n2'")
+            && !may("port", "builder = 'n1'\nport")
+            && !may("shop.", "blog.")
+    );
+}
+
+#[test]
+fn a_domain_moves_in_one_entry_but_not_to_a_group_without_a_release() {
+    let mut mesh = TestCluster::with_shop();
+    let blog = "name = 'blog'\nbalancers = 'n1'\ndomains = 'blog.example'";
+    mesh.apply(&read(blog)).unwrap();
+    assert!(
+        mesh.apply(&read(&blog.replace("blog.", "shop.")))
+            .unwrap_err()
+            .to_string()
+            .contains("no release")
+    );
+    let replacement = mesh
+        .replacement_for(&read(&SHOP.replace("shop.example", "shop.example,blog.example")))
+        .unwrap();
+    assert!(matches!(
+        mesh.cluster.preview(&replacement, &[].into()).unwrap().removals[..],
+        [RemovedItem::TakenDomain(..)]
+    ));
+    mesh.submit_replacement(&replacement).unwrap();
+    assert_eq!(
+        Vec::from_iter(mesh.cluster.groups().values().map(|group| group.domains().len())),
+        [0, 2]
+    );
+}
+
+#[test]
+fn a_server_in_service_leaves_under_its_own_permit_and_stays_out() {
+    let mut mesh = TestCluster::with_shop();
+    mesh.apply(&read(&SHOP.replace(",n3", ""))).unwrap();
+    let (group, expected) = (mesh.group.clone(), mesh.cluster.groups()[&mesh.group].generation);
+    mesh.submit_ok(
+        1,
+        ClusterCommand::Restart {
+            group: group.clone(),
+            expected,
+            person: String::new(),
+            only: Some(node(3)),
+        },
+    );
+    mesh.rollout = mesh.cluster.groups()[&group].last_rollout().unwrap();
+    mesh.grant(&[3], PermitKind::Restart, &[]).unwrap();
+    let left = ClusterCommand::Close {
+        permit: mesh.permit(3),
+        incarnation: Incarnation(1),
+        proof: CloseProof::Left(()),
+    };
+    assert!(
+        mesh.submit(3, left.clone()).outcome.is_err()
+            && mesh.cluster.groups()[&group].counts(node(3))
+    );
+    mesh.begin(3).unwrap();
+    let replacement = mesh
+        .replacement_for(&read(&format!(
+            "{SHOP}[site]\nrequest_timeout = '5m'\nmax_upload = '1GB'\ncdn = '10.0.0.0/8'"
+        )))
+        .unwrap();
+    let values = [
+        (
+            "Replace",
+            baton_base::codec::encode(&mesh.cluster.commands_for(&replacement).unwrap()[0]),
+        ),
+        ("Left", baton_base::codec::encode(&left)),
+        (
+            "Seat",
+            baton_base::codec::encode(&SettingsCommand::Seat((
+                group.clone(),
+                LeaseChange::Give(node(1)),
+            ))),
+        ),
+        (
+            "Suspend",
+            baton_base::codec::encode(&SettingsCommand::Suspend(SuspensionCommand {
+                group: group.clone(),
+                kind: SuspensionKind::Freeze,
+                reason: Some("sale".to_owned()),
+                person: "ann".to_owned(),
+            })),
+        ),
+        ("Settings", baton_base::codec::encode(&mesh.cluster.groups()[&group].settings)),
+    ];
+    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::SIXTH));
+    crate::golden::assert_matches(
+        "document.txt",
+        include_str!("../../../../golden/document.txt"),
+        &values,
+    );
+    mesh.submit_ok(3, left);
+    mesh.submit_ok(
+        3,
+        ClusterCommand::RemoveGroup(crate::cluster::group_removal::GroupRemoval::Cleared(
+            group.clone(),
+        )),
+    );
+    assert!(
+        mesh.cluster.check_joinable(&group, node(3)).is_err()
+            && !mesh.cluster.may_read(&group, node(3))
+    );
+    mesh.apply(&read(SHOP)).unwrap();
+    assert_eq!(mesh.cluster.check_joinable(&group, node(3)), Ok(()));
+}
+
+#[test]
+fn blue_green_is_refused_if_no_server_would_have_two_ports() {
+    let mesh = TestCluster::with_shop();
+    let replacement = mesh
+        .replacement_for(&read(&format!(
+            "{SHOP}second_port = 8001\npolicy.strategy = 'blue-green'"
+        )))
+        .unwrap();
+    let adopted = [1, 2, 3].map(|number| {
+        (node(number), ServerPreflight { is_adopted: true, ..ServerPreflight::default() })
+    });
+    assert!(
+        mesh.cluster
+            .preview(&replacement, &adopted.into())
+            .unwrap_err()
+            .to_string()
+            .contains("An adopted unit")
+    );
+}

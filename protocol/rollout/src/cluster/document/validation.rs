@@ -1,0 +1,220 @@
+//! Rules for a change of a group's document. Every node applies them, and a dry run asks the same function.
+
+use super::ports::slot_ports;
+use super::replacement::ReplaceDocument;
+use crate::cluster::ClusterState;
+use crate::cluster::event::CommandRejection;
+use crate::cluster::group::Group;
+use crate::cluster::policy::CapError;
+use crate::cluster::rollout::RolloutPhase;
+use crate::cluster::settings::definition::GroupDefinition;
+use crate::domain::Domain;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{Generation, GroupName};
+
+/// Way between two kinds of balancer on which no user is lost.
+const SINGLE_PORT_ADVICE: &str =
+    "First remove the second port, and let your own balancer send to the service's port";
+
+fn reject_if(condition: bool, reason: impl FnOnce() -> String) -> Result<(), CommandRejection> {
+    if condition { Err(CommandRejection::InvalidState(reason())) } else { Ok(()) }
+}
+
+impl ClusterState {
+    /// Checks a change. A part that stays as it is refuses nothing.
+    ///
+    /// # Errors
+    /// The log would refuse the order.
+    pub fn check_change(&self, replacement: &ReplaceDocument) -> Result<(), CommandRejection> {
+        let (name, new) = (&replacement.group, &replacement.definition);
+        let generation = self.document_generation(name);
+        if replacement.expected != generation {
+            return Err(CommandRejection::Stale(Generation(generation)));
+        }
+        let group = self.group_or_default(name);
+        if replacement.policy != group.policy {
+            self.check_new_policy(
+                name,
+                &Group { policy: replacement.policy.clone(), ..group.clone() },
+            )?;
+        }
+        let old = group.desired_definition();
+        if *new == old {
+            return Ok(());
+        }
+        self.check_definition(name, &old, new)?;
+        self.check_server_rights(name, &new.additions_to(&old))?;
+        self.check_ports_free(name, new)?;
+        reject_if(
+            old.layout.kind.is_some()
+                && old.layout.kind != new.layout.kind
+                && !group.members.is_empty(),
+            || {
+                format!(
+                    "the servers of {name} are prepared for its kind. Create another group on another port, deploy there, and give it the domain, which moves in one step"
+                )
+            },
+        )?;
+        self.check_domains(name, &old, new)?;
+        self.check_servers(&group, &old, replacement)?;
+        match group.counted().next() {
+            Some(_) => self.check_in_service((name, &group), &old, new),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the domains of a definition that other groups have on its balancers.
+    pub(super) fn domains_of_other_groups(
+        &self,
+        name: &GroupName,
+        new: &GroupDefinition,
+    ) -> Vec<(GroupName, Domain)> {
+        let beside = self.groups.iter().filter(|(other, group)| {
+            *other != name && new.balancers.iter().any(|node| group.lists_balancer(*node))
+        });
+        let all = beside.flat_map(|(other, group)| {
+            group.domains().iter().map(move |domain| (other.clone(), domain.clone()))
+        });
+        all.filter(|(_, domain)| new.domains.as_ref().is_some_and(|own| own.names.contains(domain)))
+            .collect()
+    }
+
+    fn check_domains(
+        &self,
+        name: &GroupName,
+        old: &GroupDefinition,
+        new: &GroupDefinition,
+    ) -> Result<(), CommandRejection> {
+        let Some(domains) = new.domains.as_ref().filter(|domains| !domains.names.is_empty()) else {
+            return Ok(());
+        };
+        domains.check().map_err(CommandRejection::Limit)?;
+        reject_if(new.balancers.is_empty() && !old.balancers.is_empty(), || {
+            format!(
+                "{} needs a balancer. Name another one, or remove the domain, too",
+                domains.describe()
+            )
+        })?;
+        for (other, domain) in self.domains_of_other_groups(name, new) {
+            let (current_owner, has) =
+                (self.group(&other)?, format!("the group {other} has {domain}"));
+            let theirs = current_owner.desired_definition();
+            if let Some(node) = theirs.balancers.difference(&new.balancers).next() {
+                return Err(CommandRejection::InvalidState(format!(
+                    "{has} also on {}. To move it, name that balancer for {name}, too",
+                    self.node_name(*node)
+                )));
+            }
+            let serves = self.groups.get(name).is_some_and(|group| {
+                group
+                    .counted()
+                    .any(|node| new.servers.contains(&node) || !old.servers.contains(&node))
+            });
+            reject_if(current_owner.stable.is_some() && !serves, || {
+                format!(
+                    "{has}, and {name} has no release for its users. Create {name} without the domain, deploy to it, and then add the domain"
+                )
+            })?;
+            reject_if(
+                theirs.domains.is_some_and(|domains| domains.has_own_certificate)
+                    && !domains.has_own_certificate,
+                || {
+                    format!(
+                        "{has} with a certificate of your own. To move both, add --certificate FILE"
+                    )
+                },
+            )?;
+        }
+        Ok(())
+    }
+
+    fn check_servers(
+        &self,
+        group: &Group,
+        old: &GroupDefinition,
+        replacement: &ReplaceDocument,
+    ) -> Result<(), CommandRejection> {
+        let (name, new) = (&replacement.group, &replacement.definition);
+        let gone = &old.servers - &new.servers;
+        if !gone.iter().any(|node| group.counts(*node)) {
+            return Ok(());
+        }
+        group.active().map_or(Ok(()), |rollout| Err(rollout.conflict()))?;
+        let staying = group
+            .present()
+            .filter(|node| !gone.contains(node) && !group.settings.edits.leaving.contains(node));
+        let count =
+            staying.chain(new.servers.difference(&old.servers).copied()).collect_set().len();
+        reject_if(count == 0, || {
+            format!("{name} would have no server. To stop its service: baton group remove {name}")
+        })?;
+        match replacement.policy.max_unavailable.limit(count) {
+            Ok(_) | Err(CapError::SingleServer) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn check_in_service(
+        &self,
+        (name, group): (&GroupName, &Group),
+        old: &GroupDefinition,
+        new: &GroupDefinition,
+    ) -> Result<(), CommandRejection> {
+        let has_two = group.members.values().any(|member| member.ports.has_second_port())
+            || new.layout.second_port.is_some();
+        reject_if(
+            old.behind.is_some()
+                && new.behind.is_none()
+                && (has_two || !new.balancers.is_empty() || old.layout.port != new.layout.port),
+            || {
+                format!(
+                    "each server's own nginx leads the users of {name} to the slot in use. {SINGLE_PORT_ADVICE}. Then remove behind alone"
+                )
+            },
+        )?;
+        reject_if(
+            !old.balancers.is_empty()
+                && new.balancers.is_empty()
+                && group.watchers.is_subset(&old.balancers)
+                && has_two,
+            || {
+                format!(
+                    "only its balancer leads the users of {name} to the slot in use. First: baton group set {name} --second-port none"
+                )
+            },
+        )?;
+        if !old.layout.loses_port(&new.layout) {
+            return Ok(());
+        }
+        reject_if(new.layout.port.is_none(), || format!("the service of {name} needs its port"))?;
+        // A rollout that has stopped may need the correction of a port.
+        if let Some(rollout) = group.active().filter(|rollout| {
+            !matches!(rollout.phase, RolloutPhase::Paused { .. } | RolloutPhase::Blocked { .. })
+        }) {
+            return Err(rollout.conflict());
+        }
+        let current = group
+            .members
+            .values()
+            .map(|member| slot_ports(member.ports))
+            .chain([[old.layout.port, old.layout.second_port]]);
+        let mut crossed = current.filter_map(|[first, second]| {
+            second
+                .filter(|_| second == new.layout.port)
+                .or(first.filter(|_| first == new.layout.second_port))
+        });
+        if let Some(port) = crossed.next() {
+            return Err(CommandRejection::InvalidState(format!(
+                "the other slot of {name} has port {port}. Move or remove that one first"
+            )));
+        }
+        let is_new = old.layout.port != new.layout.port || new.layout.second_port.is_some();
+        match group.shared_watchers().find(|node| is_new && !new.balancers.contains(node)) {
+            Some(node) => Err(CommandRejection::InvalidState(format!(
+                "the balancer on {0} follows a new port only while the group names it: baton group create {name} --balancer {0}",
+                self.node_name(node)
+            ))),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Consent to downtime for one rollout (rule Downtime of `docs/safety.md`). It gets a hotfix to the last server of a group.
+
+use crate::cluster::ClusterState;
+use crate::cluster::command::NewRollout;
+use crate::cluster::event::ClusterEvent;
+use crate::cluster::group::Group;
+use crate::cluster::policy::{CapError, RolloutStrategy};
+use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_base::level::Level;
+use baton_base::mutant::{self, Mutant};
+
+impl Group {
+    /// Returns whether a person has consented to downtime for the rollout under way.
+    pub fn has_downtime_consent(&self, level: Level) -> bool {
+        level >= Level::SIXTH
+            && self.active().is_some_and(|rollout| {
+                rollout.limits.allow_downtime || mutant::active(Mutant::DowntimeAssumed)
+            })
+    }
+}
+
+impl ClusterState {
+    /// Checks that the cap lets a new rollout restart any server.
+    pub(super) fn check_cap(&self, group: &Group, new: &NewRollout) -> Result<(), CapError> {
+        // The rule Way back decides about the last server, also once the others have left the count.
+        let goes_back = self.level >= Level::SIXTH
+            && group.members.len() > 1
+            && group.rollback_candidates().any(|earlier| earlier == new.release);
+        match group.planned_limit(self.level) {
+            Err(CapError::SingleServer) if new.allow_downtime || goes_back => Ok(()),
+            limit => limit.map(drop),
+        }
+    }
+
+    /// Lets a canary rollout with a consent go to its last stage once one server is left, because that server has all users.
+    pub(super) fn skip_canary_stages_if_alone(&mut self) -> Vec<ClusterEvent> {
+        let mut events = Vec::new();
+        for (name, group) in &mut self.groups {
+            let last = group.policy.stages.len().saturating_sub(1);
+            if group.policy.strategy == RolloutStrategy::Canary
+                && group.has_downtime_consent(self.level)
+                && group.counted().count() == 1
+                && let Some(rollout) = group.active_mut().filter(|rollout| rollout.stage < last)
+            {
+                rollout.stage = last;
+                group.generation = group.generation.next();
+                events.push(ClusterEvent::GroupChanged(name.clone()));
+            }
+        }
+        events
+    }
+
+    /// Names the command that gets `release` to the last server of a group whose other servers are silent or out of the count. Returns
+    /// `None` if more servers are left, or if the last one needs no consent.
+    pub fn hotfix_advice(
+        &self,
+        (name, group): (&GroupName, &Group),
+        release: Option<ReleaseId>,
+        is_unreachable: impl Fn(NodeId) -> bool,
+    ) -> Option<String> {
+        let (unreachable, reachable): (Vec<_>, Vec<_>) =
+            group.counted().partition(|node| is_unreachable(*node));
+        let ([last], [] | [_]) = (reachable.as_slice(), unreachable.as_slice()) else {
+            return None;
+        };
+        let needs_consent = group.members.get(last)?.ports.side_by_side.is_none()
+            && !group.policy.max_unavailable.allow_downtime
+            && !group.switches_files;
+        let helps = self.level >= Level::SIXTH
+            && group.members.len() > group.present().count() - unreachable.len()
+            && (unreachable.is_empty() || group.can_spare_one());
+        (needs_consent && helps).then(|| {
+            let cause = unreachable.first().map(|node| format!("{} is silent, so ", self.node_name(*node)));
+            let command = match release {
+                Some(release) => {
+                    format!(": baton deploy {} -g {name} --allow-downtime", self.version_of(release))
+                }
+                None => ", add --allow-downtime to baton deploy".to_owned(),
+            };
+            format!(
+                "{}{} is the last server that serves, and all requests would fail during its restart. To accept that for this deployment{command}",
+                cause.unwrap_or_default(),
+                self.node_name(*last)
+            )
+        })
+    }
+}

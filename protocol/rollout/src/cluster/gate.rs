@@ -1,0 +1,169 @@
+//! Gates: checks that a release must pass before its rollout goes on to the next stage.
+
+use serde::{Deserialize, Serialize};
+
+use crate::agent::gates::GatedStages;
+use crate::cluster::ClusterState;
+use crate::cluster::group::Group;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GateName, GroupName, NodeId, RolloutId};
+
+/// Stage of a rollout whose gates are measured.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct GatedStage {
+    /// Rollout that waits for the gates.
+    pub rollout: RolloutId,
+    /// Index of the stage in the policy.
+    pub stage: usize,
+    /// Number of times that a person resumed the rollout. Each time, the gates are measured anew.
+    pub resumed: u32,
+}
+
+impl Group {
+    /// Returns the gates that decide about the rollout under way. A release that the group has completed before needs
+    /// none: no gate may stop the way back from a bad release, or a restart.
+    pub fn active_gates(&self) -> &[GateName] {
+        let is_proven = self.active().is_some_and(|it| self.completed.contains(&it.release));
+        if is_proven { &[] } else { &self.policy.gates }
+    }
+}
+
+impl ClusterState {
+    /// Returns whether all servers of the current stage run the release, and others are left for the next one. In a
+    /// blue-green rollout, green must have started on all servers.
+    pub fn is_stage_complete(&self, group: &Group) -> bool {
+        let Some(rollout) = group.active().filter(|it| !it.is_rolling_back()) else { return false };
+        if self.permits.values().any(|permit| permit.belongs_to(rollout.id)) {
+            return false;
+        }
+        if rollout.switch.is_some() {
+            let mut outdated = self.pending_members(group, rollout.release).peekable();
+            return rollout.is_preparing()
+                && outdated.peek().is_some()
+                && outdated.all(|node| group.is_prepared(node));
+        }
+        let outdated = self.pending_members(group, rollout.release).count();
+        outdated > 0 && group.counted().count() - outdated >= group.stage_quota(rollout.stage)
+    }
+
+    /// Returns the stage of a group's rollout, if gates decide about the next one.
+    pub fn gated_stage(&self, group: &Group) -> Option<GatedStage> {
+        let rollout = group
+            .active()
+            .filter(|rollout| rollout.may_start() && !rollout.promoted && !rollout.approved)?;
+        let is_gated = !group.active_gates().is_empty() && self.is_stage_complete(group);
+        is_gated.then_some(GatedStage {
+            rollout: rollout.id,
+            stage: rollout.stage,
+            resumed: rollout.resumed,
+        })
+    }
+
+    /// Returns the stages that wait for gates, with these.
+    pub fn gated_stages(&self) -> GatedStages {
+        let gated = self.groups.iter().filter_map(|(name, group)| {
+            Some((name.clone(), (self.gated_stage(group)?, group.active_gates().to_vec())))
+        });
+        gated.collect_map()
+    }
+
+    /// Returns the members of a group that run the release of its rollout, and the others.
+    pub fn updated_and_others(&self, name: &GroupName) -> (Vec<NodeId>, Vec<NodeId>) {
+        let Some(group) = self.groups.get(name) else { return Default::default() };
+        let release = group.active().map(|rollout| rollout.release);
+        group.counted().partition(|node| {
+            let member = group.members.get(node);
+            release.is_some() && member.is_some_and(|it| it.prepared || it.running == release)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cluster::command::{CloseProof, ClusterCommand, RolloutOperation};
+    use crate::cluster::permit::PermitKind;
+    use crate::cluster::policy::PolicyChange;
+    use crate::cluster::tests::{TestCluster, node};
+
+    fn gated(gates: &[&str], stages: &[u8]) -> PolicyChange {
+        let gates = gates.iter().map(|gate| gate.parse().unwrap()).collect();
+        PolicyChange {
+            gates: Some(gates),
+            stages: Some(stages.to_vec()),
+            ..PolicyChange::default()
+        }
+    }
+
+    fn set(mesh: &mut TestCluster, change: PolicyChange) -> Result<(), String> {
+        let (group, person) = (mesh.group.clone(), String::new());
+        let set = mesh.submit(1, ClusterCommand::SetGroup { group, change, person });
+        set.outcome.map(drop).map_err(|refusal| refusal.to_string())
+    }
+
+    impl TestCluster {
+        /// Lets a server restart on the new release.
+        pub(crate) fn update(&mut self, number: u8) {
+            self.grant(&[number], PermitKind::Restart, &[]).unwrap();
+            self.begin(number).unwrap();
+            let gated = self.cluster.gated_stage(&self.cluster.groups()[&self.group]);
+            assert_eq!(gated, None, "it is not ready");
+            let proof = CloseProof::Ready {
+                release: self.new_release,
+                rollout: self.rollout,
+                settings: Default::default(),
+            };
+            self.close(number, number, proof).unwrap();
+        }
+    }
+
+    #[test]
+    fn gates_are_measured_once_all_servers_of_a_stage_run_the_release() {
+        let mut mesh = TestCluster::new(4, "1");
+        set(&mut mesh, gated(&["errors"], &[25, 100])).unwrap();
+        let stage =
+            |mesh: &TestCluster| mesh.cluster.gated_stage(&mesh.cluster.groups()[&mesh.group]);
+        assert_eq!(stage(&mesh), None);
+        mesh.update(2);
+        assert_eq!(stage(&mesh).unwrap().rollout, mesh.rollout);
+        let (updated, others) = mesh.cluster.updated_and_others(&mesh.group);
+        assert_eq!((updated, others.len()), (vec![node(2)], 3));
+    }
+
+    #[test]
+    fn rollback_needs_no_gate() {
+        let mut mesh = TestCluster::new(4, "1");
+        set(&mut mesh, gated(&["errors"], &[25, 100])).unwrap();
+        let earlier = mesh.cluster.groups()[&mesh.group].stable.unwrap();
+        mesh.complete();
+        assert_ne!(mesh.cluster.groups()[&mesh.group].stable, Some(earlier));
+        let applied = mesh.submit(1, ClusterCommand::CreateRollout(mesh.rollback(earlier)));
+        applied.outcome.unwrap();
+        assert_eq!(mesh.cluster.groups()[&mesh.group].active_gates(), []);
+    }
+
+    #[test]
+    fn only_a_complete_stage_is_promoted() {
+        let mut mesh = TestCluster::new(4, "1");
+        set(&mut mesh, gated(&["errors"], &[25, 100])).unwrap();
+        let refused = mesh.steer(RolloutOperation::Promote).unwrap_err().to_string();
+        assert!(refused.contains("stage 1 is not complete yet"), "{refused}");
+        mesh.update(2);
+        mesh.steer(RolloutOperation::Promote).unwrap();
+        mesh.steer(RolloutOperation::Pause).unwrap();
+        mesh.steer(RolloutOperation::Resume).unwrap();
+        assert!(!mesh.cluster.groups()[&mesh.group].active().unwrap().promoted);
+        mesh.steer(RolloutOperation::Rollback).unwrap();
+        assert!(
+            mesh.steer(RolloutOperation::Promote).unwrap_err().to_string().contains("goes back")
+        );
+    }
+
+    #[test]
+    fn gates_need_a_stage_after_which_they_are_measured() {
+        let mut mesh = TestCluster::new(4, "1");
+        let refused = set(&mut mesh, gated(&["errors"], &[100])).unwrap_err();
+        assert!(refused.contains("--stages"), "{refused}");
+        assert!(set(&mut mesh, gated(&["errors", "errors"], &[25, 100])).is_err());
+        set(&mut mesh, gated(&[], &[100])).unwrap();
+    }
+}

@@ -1,0 +1,589 @@
+//! Groups: the nodes that run one service, and their policy.
+
+use core::fmt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::absence::ABSENT_AFTER_MIN;
+use crate::cluster::balancers::Balancers;
+use crate::cluster::command::RolloutDirection;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::health::GroupHealth;
+use crate::cluster::job::JobSchedule;
+use crate::cluster::policy::CapError;
+use crate::cluster::policy::{Policy, PolicyChange, RolloutStrategy};
+use crate::cluster::release::RegisteredRelease;
+use crate::cluster::rollout::{Rollout, RolloutPhase};
+use crate::cluster::settings::ReplicatedSettings;
+use crate::cluster::zones::ZonePolicy;
+use crate::slot::{SideBySide, Slot};
+use baton_base::codec::Field;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{Generation, GroupName, NodeId, ReleaseId, RolloutId, Sequence, ServiceName};
+use baton_base::level::Level;
+use baton_base::limits::{GROUPS_MAX, REASON_BYTES_MAX, WATCHERS_MAX};
+use baton_base::mutant::{self, Mutant};
+use baton_base::text;
+use baton_mesh::trust::certificate::MemberRole;
+use baton_spec::task::TaskTime;
+
+/// Number of earlier releases that members keep for a rollback, besides the current one. This covers about a week
+/// of work, and the disks hold some more releases anyway.
+const ROLLBACK_TARGETS_MAX: usize = 5;
+
+/// Maximum number of stages in a policy.
+const STAGES_MAX: usize = 32;
+
+/// Maximum number of gates in a policy.
+const GATES_MAX: usize = 16;
+
+/// Maximum number of freeze windows in a policy.
+const FREEZE_WINDOWS_MAX: usize = 64;
+
+/// Group of nodes that run the same service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    /// Rules for rollouts on this group.
+    pub policy: Policy,
+    /// Number that grows with each change of the policy, the members, the watchers or a rollout's phase.
+    pub generation: Generation,
+    /// Nodes that run the service.
+    pub members: Arc<BTreeMap<NodeId, GroupMember>>,
+    /// Service of the group, set by its first rollout or by a person.
+    pub service: Option<ServiceName>,
+    /// Last release that a rollout completed.
+    pub stable: Option<ReleaseId>,
+    /// Releases that rollouts completed, oldest first. Going back to one of them needs no new signature.
+    pub completed: Vec<ReleaseId>,
+    /// Highest sequence that a rollout completed.
+    pub sequence: Option<Sequence>,
+    /// Rollouts, oldest first. Only the last one can be under way.
+    pub rollouts: Vec<Rollout>,
+    /// Release of the last rollout that a push has started. No other push starts a rollout of it, however long ago that was.
+    pub followed: Option<ReleaseId>,
+    /// Members that read the balancers in front of the group.
+    pub watchers: BTreeSet<NodeId>,
+    /// Scheduled jobs.
+    #[serde(with = "Field::<4>")]
+    pub timetable: JobSchedule,
+    /// Crashes and alarms.
+    #[serde(with = "Field::<4>")]
+    pub health: GroupHealth,
+    /// Whether `stable` is a release of files, which every server can replace by a switch.
+    #[serde(with = "Field::<4>")]
+    pub switches_files: bool,
+    /// Definition, variables and secrets.
+    #[serde(with = "Field::<4>")]
+    pub settings: ReplicatedSettings,
+    /// Balancers that are off or lost, and the certificates of each.
+    #[serde(with = "Field::<5>")]
+    pub balancers: Balancers,
+    /// Whether a deployment stops before it would discard a database in a container. Groups from before the sixth level get a warning.
+    #[serde(with = "Field::<6>")]
+    pub protects_databases: bool,
+}
+
+/// State of a node as a member of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupMember {
+    /// Whether the member counts.
+    pub standing: MemberState,
+    /// Release on which the member last proved ready, or to which it was switched.
+    pub running: Option<ReleaseId>,
+    /// Whether the member has proved a green instance ready in the last rollout.
+    pub prepared: bool,
+    /// Slot of the last green instance that the member has proved under a permit.
+    pub green_slot: Slot,
+    /// Ports that the member reported.
+    pub ports: Ports,
+    /// Names of the settings that the node has changed since the service was started. A restart applies them.
+    pub outdated: Option<String>,
+}
+
+/// Ports of a member's service, as far as its configuration names them. Balancers are configured with them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ports {
+    /// Port of the service.
+    pub service: Option<u16>,
+    /// Port of the node's agent check.
+    pub agent_check: Option<u16>,
+    /// Way to the second slot, if the member has one.
+    pub side_by_side: Option<SideBySide>,
+}
+
+impl Ports {
+    /// Returns whether each slot is a server of its own in the balancers.
+    pub fn has_second_port(self) -> bool {
+        matches!(self.side_by_side, Some(SideBySide::Port(_)))
+    }
+
+    /// Returns the slots that are servers in the balancers.
+    pub fn balanced_slots(self) -> impl Iterator<Item = Slot> {
+        Slot::BOTH.into_iter().filter(move |slot| *slot == Slot::First || self.has_second_port())
+    }
+
+    /// Returns the port on which the instance in a slot serves.
+    pub fn for_slot(self, slot: Slot) -> Option<u16> {
+        match (slot, self.side_by_side) {
+            (Slot::Second, Some(SideBySide::Port(port))) => Some(port),
+            _ => self.service,
+        }
+    }
+}
+
+/// Role of a member in the group's count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schemas", schemars(rename = "Standing"))]
+pub enum MemberState {
+    /// Member that has never proved ready. Neither counted nor reported as unavailable, and needs no permit.
+    New,
+    /// Member that counts (in N).
+    Counted,
+    /// Member that a person has excluded from the count, because it is unhealthy for long.
+    Quarantined,
+    /// Member that has been silent for long, and gets no users. It counts again when it is back.
+    Absent,
+}
+
+impl fmt::Display for MemberState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl Group {
+    /// Returns a new group with the defaults of a level.
+    pub(super) fn for_level(level: Level) -> Self {
+        let zones = if level >= Level::FIFTH { ZonePolicy::Keep } else { ZonePolicy::Ignore };
+        Self {
+            policy: Policy { zones, ..Policy::default() },
+            protects_databases: level >= Level::SIXTH,
+            ..Self::new()
+        }
+    }
+
+    fn new() -> Self {
+        Self {
+            policy: Policy::default(),
+            generation: Generation(1),
+            members: Arc::default(),
+            service: None,
+            stable: None,
+            completed: Vec::new(),
+            sequence: None,
+            rollouts: Vec::new(),
+            followed: None,
+            watchers: BTreeSet::new(),
+            timetable: JobSchedule::default(),
+            health: GroupHealth::default(),
+            switches_files: false,
+            settings: ReplicatedSettings::default(),
+            balancers: Balancers::default(),
+            protects_databases: false,
+        }
+    }
+
+    /// Returns the members that count (N), ordered by id.
+    pub fn counted(&self) -> impl Iterator<Item = NodeId> {
+        let counted =
+            |(_, member): &(&NodeId, &GroupMember)| member.standing == MemberState::Counted;
+        self.members.iter().filter(counted).map(|(node, _)| *node)
+    }
+
+    /// Returns whether the group has a server left if `node` is quarantined.
+    pub fn can_do_without(&self, node: NodeId) -> bool {
+        self.present().any(|other| other != node)
+    }
+
+    /// Returns the members that count now or will count: all except the quarantined and the absent ones.
+    pub fn present(&self) -> impl Iterator<Item = NodeId> {
+        let present = |(_, member): &(&NodeId, &GroupMember)| {
+            matches!(member.standing, MemberState::New | MemberState::Counted)
+        };
+        self.members.iter().filter(present).map(|(node, _)| *node)
+    }
+
+    /// Returns the number of members in a stage and those before it, rounded up.
+    pub fn stage_quota(&self, stage: usize) -> usize {
+        let total = self.counted().count();
+        let share = self.policy.stages.get(stage).copied().unwrap_or(100);
+        (total * usize::from(share)).div_ceil(100).clamp(1.min(total), total)
+    }
+
+    /// Returns whether `node` counts (is in N).
+    pub fn counts(&self, node: NodeId) -> bool {
+        self.members.get(&node).is_some_and(|member| member.standing == MemberState::Counted)
+    }
+
+    pub(super) fn members_mut(&mut self) -> &mut BTreeMap<NodeId, GroupMember> {
+        Arc::make_mut(&mut self.members)
+    }
+
+    /// Returns the rollout under way.
+    pub fn active(&self) -> Option<&Rollout> {
+        self.rollouts.last().filter(|rollout| !rollout.phase.is_over())
+    }
+
+    pub(super) fn active_mut(&mut self) -> Option<&mut Rollout> {
+        self.rollouts.last_mut().filter(|rollout| !rollout.phase.is_over())
+    }
+
+    /// Returns whether no member has proved yet that it can run the release of the rollout under way. Until then,
+    /// the first server goes alone. A release that the group completed earlier is proven, except for a restart.
+    pub fn awaits_first_proof(&self) -> bool {
+        if mutant::active(Mutant::FirstNotAlone) {
+            return false;
+        }
+        self.active().is_some_and(|rollout| {
+            let proves = |member: &GroupMember| {
+                member.standing == MemberState::Counted
+                    && (member.prepared || member.running == Some(rollout.release))
+            };
+            !rollout.is_rolling_back()
+                && (rollout.restart || !self.completed.contains(&rollout.release))
+                && !self.members.values().any(proves)
+        })
+    }
+
+    /// Returns the release that a member without a permit installs: the stable one, or that of the first rollout, once
+    /// its tasks are done.
+    pub fn installable(&self) -> Option<ReleaseId> {
+        let first = self.active().filter(|rollout| rollout.next_task(TaskTime::Before).is_none());
+        self.stable.or_else(|| first.map(|rollout| rollout.release))
+    }
+
+    /// Returns the release to which the group is going back, after a failure or by an order.
+    pub fn returns_to(&self) -> Option<ReleaseId> {
+        let is_back = |rollout: &&Rollout| {
+            rollout.is_rolling_back()
+                || self.rollback_candidates().any(|old| old == rollout.release)
+        };
+        self.active().filter(is_back)?.target()
+    }
+
+    /// Returns the releases that were in service before the present one, latest first. The group can go back to
+    /// them as long as its members keep them.
+    pub fn rollback_candidates(&self) -> impl Iterator<Item = ReleaseId> {
+        let earlier = self.completed.iter().rev().filter(|release| self.stable != Some(**release));
+        earlier.take(ROLLBACK_TARGETS_MAX).copied()
+    }
+
+    /// Returns the release to which a rollback of the last rollout goes. A repeated rollback must not bring back the release
+    /// from which the first one has saved the group. A restart changes no release, so the rollout before it counts.
+    pub fn rollback_target(&self) -> Option<ReleaseId> {
+        let changes = |rollout: &Rollout| {
+            (rollout.previous.is_some() && !rollout.restart)
+                || !(rollout.phase.is_over() || rollout.catches_up)
+        };
+        let at = self.rollouts.iter().rposition(changes)?;
+        let (earlier, [last, restarts @ ..]) = self.rollouts.split_at_checked(at)? else {
+            return None;
+        };
+        // After a rollout that was aborted, a restart has brought the previous release back already.
+        if !restarts.is_empty() && last.phase != RolloutPhase::Done {
+            return None;
+        }
+        let completed_same_release = |rollout: &Rollout| {
+            rollout.release == last.release && rollout.phase == RolloutPhase::Done
+        };
+        let has_returned = last.phase.is_over() && earlier.iter().any(completed_same_release);
+        last.previous.filter(|_| !last.is_rolling_back() && !has_returned)
+    }
+
+    /// Returns the direction of a rollout that may go either way: back if the group can return to the release, else forward.
+    pub fn direction_to(&self, release: ReleaseId) -> RolloutDirection {
+        match self.rollback_candidates().any(|earlier| earlier == release) {
+            true => RolloutDirection::Back,
+            false => RolloutDirection::Forward,
+        }
+    }
+
+    /// Lets the group take releases of `service` from now on. Each service numbers its releases by itself.
+    pub(super) fn set_service(
+        &mut self,
+        service: &ServiceName,
+        releases: &BTreeMap<ReleaseId, RegisteredRelease>,
+    ) {
+        if self.service.replace(service.clone()).is_some_and(|earlier| earlier != *service) {
+            let completed = self.completed.iter().filter_map(|it| Some(&releases.get(it)?.header));
+            self.sequence =
+                completed.filter(|it| it.service == *service).map(|it| it.sequence).max();
+        }
+    }
+
+    /// Returns the latest rollout, whether it is over or not.
+    pub fn last_rollout(&self) -> Option<RolloutId> {
+        self.rollouts.last().map(|rollout| rollout.id)
+    }
+}
+
+impl ClusterState {
+    /// Returns the release of this version that a group has had, for an order to go back. Two services may both have the version:
+    /// the release that served before the last rollout comes first, and then one of the present service.
+    pub fn earlier_release(&self, name: &GroupName, version: &str) -> Option<ReleaseId> {
+        let group = self.groups.get(name)?;
+        let header = |release: &ReleaseId| self.releases.get(release).map(|it| &it.header);
+        let completed = || group.completed.iter().rev().copied();
+        let of_service = completed().filter(|release| {
+            header(release).map(|found| &found.service) == group.service.as_ref()
+        });
+        let mut candidates =
+            group.rollback_target().into_iter().chain(of_service).chain(completed());
+        candidates
+            .find(|release| header(release).is_some_and(|found| found.version.as_str() == version))
+    }
+
+    pub(super) fn set_group(
+        &mut self,
+        name: &GroupName,
+        change: &PolicyChange,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let group = self.groups.get(name).cloned().unwrap_or_else(|| Group::for_level(self.level));
+        let policy = change.applied_to(&group.policy);
+        check_policy(&policy)?;
+        let mut group = Group { policy, generation: group.generation.next(), ..group };
+        if let Some(service) =
+            change.service.as_ref().filter(|it| group.service.as_ref() != Some(it))
+        {
+            group.active().map_or(Ok(()), |active| Err(active.conflict()))?;
+            group.set_service(service, &self.releases);
+        }
+        self.check_new_policy(name, &group)?;
+        *self.group_or_new(name)? = group;
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+
+    /// Checks a group that has got another policy.
+    pub(super) fn check_new_policy(
+        &self,
+        name: &GroupName,
+        group: &Group,
+    ) -> Result<(), CommandRejection> {
+        check_policy(&group.policy)?;
+        let before = self.groups.get(name).map(|before| before.policy.clone()).unwrap_or_default();
+        match group.planned_limit(self.level) {
+            // A sole server needs consent to an update, and none to a setting that leaves the cap alone.
+            Err(CapError::SingleServer)
+                if self.level >= Level::FIFTH
+                    && group.policy.max_unavailable == before.max_unavailable => {}
+            limit => _ = limit?,
+        }
+        self.groups.get(name).map_or(Ok(()), |before| before.check_share_kept(group))
+    }
+
+    pub(super) fn join_group(
+        &mut self,
+        name: &GroupName,
+        node: NodeId,
+        ports: Ports,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        if self.member_mut(node)?.role == MemberRole::Witness {
+            return Err(CommandRejection::InvalidState("a witness runs no service".to_owned()));
+        }
+        self.check_joinable(name, node)?;
+        let group = self.group_or_new(name)?;
+        if let Some(member) = group.members_mut().get_mut(&node) {
+            member.ports = ports;
+            return Ok(vec![ClusterEvent::GroupChanged(name.clone())]);
+        }
+        let member = GroupMember {
+            standing: MemberState::New,
+            running: None,
+            prepared: false,
+            green_slot: Slot::First,
+            ports,
+            outdated: None,
+        };
+        group.members_mut().insert(node, member);
+        group.generation = group.generation.next();
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+
+    /// Removes `node` from a group. With an open permit it stays, because its service may be out of action.
+    pub(super) fn leave_group(
+        &mut self,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        if let Some(permit) = self.permit_in(name, node) {
+            let text = format!("the node leaves {name} once its permit {} is closed", permit.id);
+            return Err(CommandRejection::InvalidState(text));
+        }
+        let group = self.group_mut(name)?;
+        group.settings.remove_server(node);
+        if group.members_mut().remove(&node).is_none() {
+            return Ok(Vec::new());
+        }
+        group.generation = group.generation.next();
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+
+    pub(super) fn set_outdated(
+        &mut self,
+        name: &GroupName,
+        node: NodeId,
+        changed: Option<&str>,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let member = self.group_mut(name)?.members_mut().get_mut(&node);
+        let member =
+            member.ok_or_else(|| CommandRejection::Unknown(format!("node {node:?} in {name}")))?;
+        member.outdated = changed.map(|names| text::shorten(names, REASON_BYTES_MAX));
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+
+    pub(super) fn watch_balancer(
+        &mut self,
+        name: &GroupName,
+        node: NodeId,
+        on: bool,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let node_name = self.members.get(&node).map(|it| it.name.clone());
+        let group = self.group_mut(name)?;
+        if on && group.shared_watchers().count() >= WATCHERS_MAX && !group.watchers.contains(&node)
+        {
+            let text = format!("at most {WATCHERS_MAX} servers may read the balancers of {name}");
+            return Err(CommandRejection::Limit(text));
+        }
+        if let Some(node_name) = node_name.filter(|_| on) {
+            group.balancers.mark_active(node, &node_name);
+        }
+        let changed = if on { group.watchers.insert(node) } else { group.watchers.remove(&node) };
+        if !changed {
+            return Ok(Vec::new());
+        }
+        group.generation = group.generation.next();
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+
+    pub(super) fn quarantine(
+        &mut self,
+        name: &GroupName,
+        node: NodeId,
+        on: bool,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        if !on {
+            self.check_may_start_counting(name, node)?;
+        }
+        let group = self.group_mut(name)?;
+        let member = group.members_mut().get_mut(&node);
+        let member =
+            member.ok_or_else(|| CommandRejection::Unknown(format!("node {node:?} in {name}")))?;
+        member.standing = match (on, member.running) {
+            (true, _) => MemberState::Quarantined,
+            (false, Some(_)) => MemberState::Counted,
+            (false, None) => MemberState::New,
+        };
+        group.generation = group.generation.next();
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+
+    pub(super) fn enroll(
+        &mut self,
+        name: &GroupName,
+        node: NodeId,
+        release: ReleaseId,
+        rollout: Option<RolloutId>,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        self.check_may_start_counting(name, node)?;
+        let group = self.group_mut(name)?;
+        let (installable, last) = (group.installable(), group.last_rollout());
+        let member = group.members_mut().get_mut(&node);
+        let member =
+            member.ok_or_else(|| CommandRejection::Unknown(format!("node {node:?} in {name}")))?;
+        if member.standing != MemberState::New {
+            return Ok(self.record_catch_up(name, node, release));
+        }
+        // The release to install has changed since the member sent this. A new member needs no permit to install a
+        // release, so it may have stopped its service already. Counting it now would exceed the cap.
+        if last != rollout || installable.is_some_and(|it| it != release) {
+            return Err(CommandRejection::InvalidState(format!(
+                "{release} is not what {name} installs now"
+            )));
+        }
+        (member.standing, member.running) = (MemberState::Counted, Some(release));
+        group.generation = group.generation.next();
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+
+    /// Refuses a holder of a permit that is not for the service of this group, such as one for maintenance. If it came to count in
+    /// this group, D would grow without a check of the cap.
+    fn check_may_start_counting(
+        &self,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Result<(), CommandRejection> {
+        match self.permit_in(name, node) {
+            Some(permit) if !permit.is_for_group(name) => {
+                Err(CommandRejection::InvalidState(format!(
+                    "the node has permit {}; it counts in {name} once that is closed",
+                    permit.id
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn group_mut(&mut self, name: &GroupName) -> Result<&mut Group, CommandRejection> {
+        self.groups.get_mut(name).ok_or_else(|| CommandRejection::Unknown(format!("group {name}")))
+    }
+
+    pub(super) fn group_or_new(
+        &mut self,
+        name: &GroupName,
+    ) -> Result<&mut Group, CommandRejection> {
+        if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(name) {
+            return Err(CommandRejection::Limit(format!("a mesh has at most {GROUPS_MAX} groups")));
+        }
+        Ok(self.groups.entry(name.clone()).or_insert_with(|| Group::for_level(self.level)))
+    }
+}
+
+fn check_policy(policy: &Policy) -> Result<(), CommandRejection> {
+    let stages = &policy.stages;
+    let growing = stages.windows(2).all(|pair| pair.first() < pair.last());
+    if stages.len() > STAGES_MAX || !growing || stages.last() != Some(&100) {
+        let text = "stages are growing percentages, the last of them 100, such as 5,25,100";
+        return Err(CommandRejection::Policy(text.to_owned()));
+    }
+    if stages.first() == Some(&0) {
+        return Err(CommandRejection::Policy("a stage of 0% would update nobody".to_owned()));
+    }
+    let gates = policy.gates.iter().collect_set();
+    if gates.len() != policy.gates.len() || gates.len() > GATES_MAX {
+        let text = format!("gates are up to {GATES_MAX} different names");
+        return Err(CommandRejection::Policy(text));
+    }
+    if policy.strategy == RolloutStrategy::BlueGreen && stages.len() > 1 {
+        let text = "blue-green switches all servers at once, and has no stages: add --stages 100";
+        return Err(CommandRejection::Policy(text.to_owned()));
+    }
+    if !gates.is_empty() && stages.len() < 2 && policy.strategy != RolloutStrategy::BlueGreen {
+        let text = "gates are measured between two stages: add --stages, such as 10,100, or remove them: --gates none";
+        return Err(CommandRejection::Policy(text.to_owned()));
+    }
+    let has_pause = !gates.is_empty() || !policy.soak.is_zero();
+    if policy.strategy == RolloutStrategy::Canary && (stages.len() < 2 || !has_pause) {
+        let text = "a canary needs shares of the users, and time or a gate for each: add for example --stages 5,25,100 --soak 5m";
+        return Err(CommandRejection::Policy(text.to_owned()));
+    }
+    if policy.freeze.len() > FREEZE_WINDOWS_MAX || !policy.time_zone.is_valid() {
+        let text =
+            format!("a group has up to {FREEZE_WINDOWS_MAX} freeze windows, in a valid time zone");
+        return Err(CommandRejection::Policy(text));
+    }
+    if policy.absent_after.duration().is_some_and(|time| time < ABSENT_AFTER_MIN) {
+        let text = format!("absent_after is at least {ABSENT_AFTER_MIN:?}, or never");
+        return Err(CommandRejection::Policy(text));
+    }
+    if policy.min_healthy.is_zero() && !policy.allow_unproven {
+        let text = "min_healthy 0 takes a service's first good answer for a proof, and the next one is \
+                    stopped on it: use some seconds, or say --allow-unproven";
+        return Err(CommandRejection::Policy(text.to_owned()));
+    }
+    Ok(())
+}

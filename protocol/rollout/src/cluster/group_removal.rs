@@ -1,0 +1,135 @@
+//! Removal of a group. Its servers then stop the service, each as soon as it hears of the removal.
+//!
+//! The name stays in the log. Otherwise each server whose `node.toml` still names the group would found it again at once.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::Group;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId, ReleaseId};
+use baton_base::level::Level;
+use baton_base::limits::GROUPS_MAX;
+
+/// Releases of removed groups that the log remembers, for the servers that are off.
+const ABANDONED_MAX: usize = 256;
+
+/// Command about the removal of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupRemoval {
+    /// Removes the group with its rollouts, permits and jobs.
+    Order {
+        /// Group to remove.
+        group: GroupName,
+        /// Person who gave the order.
+        person: String,
+    },
+    /// States that the member that asks has stopped the service of the removed group.
+    Cleared(GroupName),
+}
+
+impl ClusterState {
+    pub(super) fn apply_removal(
+        &mut self,
+        by: NodeId,
+        removal: &GroupRemoval,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let name = match removal {
+            GroupRemoval::Order { group, .. } => return self.remove_group(group),
+            GroupRemoval::Cleared(name) => name,
+        };
+        let was_left =
+            self.removed_groups.get_mut(name).is_some_and(|remaining| remaining.remove(&by));
+        Ok(was_left.then(|| ClusterEvent::GroupChanged(name.clone())).into_iter().collect())
+    }
+
+    fn remove_group(&mut self, name: &GroupName) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        if let Some(task) = self.task_permit(name).and_then(|permit| permit.task()) {
+            let text = format!(
+                "the task {} of {name} is running: wait for its end (baton rollout show -g {name} --wait)",
+                task.name
+            );
+            return Err(CommandRejection::InvalidState(text));
+        }
+        let group = self.groups.remove(name);
+        let group = group.ok_or_else(|| CommandRejection::Unknown(format!("group {name}")))?;
+        self.permits.retain(|_, permit| !permit.is_for_group(name));
+        if self.level >= Level::SIXTH {
+            self.abandon_releases(&group);
+        }
+        // A new group of this name has other secrets and users.
+        Arc::make_mut(&mut self.members)
+            .values_mut()
+            .for_each(|it| _ = it.admitted_to.remove(name));
+        if self.removed_groups.len() >= GROUPS_MAX {
+            let fewest = self.removed_groups.iter().min_by_key(|(_, remaining)| remaining.len());
+            let forgotten = fewest.map(|(name, _)| name.clone());
+            self.removed_groups.retain(|name, _| Some(name) != forgotten.as_ref());
+        }
+        self.removed_groups.entry(name.clone()).or_default().extend(group.members.keys());
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+
+    /// Forgets the releases of a removed group, unless another group has had them or could get them next.
+    fn abandon_releases(&mut self, removed: &Group) {
+        let had = |group: &Group| {
+            group
+                .rollouts
+                .iter()
+                .map(|rollout| rollout.release)
+                .chain(group.completed.clone())
+                .collect_set()
+        };
+        let of_others = self.groups.values().flat_map(had).collect_set();
+        for id in &had(removed) - &of_others {
+            let Some(header) = self.releases.get(&id).map(|release| &release.header) else {
+                continue;
+            };
+            let could_get = |group: &Group| {
+                group.service.as_ref().is_none_or(|service| *service == header.service)
+                    && group.sequence < Some(header.sequence)
+            };
+            if !self.is_used(id) && !self.groups.values().any(could_get) {
+                self.releases.remove(&id);
+                self.abandoned.push(id);
+            }
+        }
+        self.abandoned.drain(..self.abandoned.len().saturating_sub(ABANDONED_MAX));
+    }
+
+    /// Returns the releases that have gone with their groups.
+    pub fn abandoned(&self) -> &[ReleaseId] {
+        &self.abandoned
+    }
+
+    /// Checks that a server may join a group. A person must have created a removed group anew, and the server must have stopped
+    /// the earlier service.
+    ///
+    /// # Errors
+    /// The group was removed, or the server was taken out of it.
+    pub fn check_joinable(&self, name: &GroupName, node: NodeId) -> Result<(), CommandRejection> {
+        if self.groups.get(name).is_some_and(|group| group.settings.edits.dismissed.contains(&node))
+        {
+            return Err(CommandRejection::GroupRemoved(name.clone()));
+        }
+        match self.removed_groups.get(name) {
+            Some(remaining) if remaining.contains(&node) || !self.groups.contains_key(name) => {
+                Err(CommandRejection::GroupRemoved(name.clone()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns each removed group with the members that have not stopped its service yet, if there are any.
+    pub fn pending_group_removals(&self) -> impl Iterator<Item = (&GroupName, BTreeSet<NodeId>)> {
+        self.removed_groups.iter().filter_map(|(name, remaining)| {
+            let remaining =
+                remaining.iter().copied().filter(|node| self.members.contains_key(node));
+            Some((name, remaining.collect_set())).filter(|(_, remaining)| !remaining.is_empty())
+        })
+    }
+}

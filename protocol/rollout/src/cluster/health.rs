@@ -1,0 +1,182 @@
+//! Health of a group's service, as the leader has recorded it: crashes, and alarms for people.
+//!
+//! It is in the log so that every node finds the same events, and a new leader goes on where the last one was.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use crate::agent::report::CrashReport;
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::Group;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, Incarnation, LogIndex, NodeId, ReleaseId};
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::text;
+use baton_base::time::UnixTime;
+
+/// Number of crashes that a group remembers, and that one entry records.
+pub const CRASHES_MAX: usize = 32;
+/// Seconds for which a crash counts toward a crash loop.
+pub const CRASH_LOOP_WINDOW_SECS: u64 = 600;
+/// Seconds after the end of a rollout in which a rise of errors is put down to it.
+pub const BLAME_WINDOW_SECS: u64 = 1_800;
+/// Number of crashes that are a loop, on whichever servers.
+const CRASH_LOOP_THRESHOLD: u32 = 3;
+
+/// Recorded health of a group's service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupHealth {
+    /// Alarms that are on.
+    pub alarms: BTreeMap<AlarmKind, Alarm>,
+    /// Latest crashes, the oldest first.
+    pub crashes: VecDeque<Crash>,
+    /// Number of crashes that each daemon had reported when they were last recorded.
+    recorded: BTreeMap<NodeId, (Incarnation, u32)>,
+}
+
+/// Kind of trouble that the users of a service have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum AlarmKind {
+    /// Most servers fail their probe, and stay in the balancer.
+    SharedFailure,
+    /// The service crashes again and again.
+    CrashLoop,
+    /// Clearly more requests fail than before the last rollout.
+    ErrorRise,
+    /// A large share of the requests fails, in the group or on one server.
+    ManyErrors,
+}
+
+/// Alarm that is on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alarm {
+    /// Entry that has raised the alarm.
+    pub index: LogIndex,
+    /// Time of that entry.
+    pub at: UnixTime,
+    /// Finding at that time, in one line.
+    pub finding: String,
+}
+
+/// Crashes of one server's service since the record before.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Crash {
+    /// Entry that has recorded them.
+    pub index: LogIndex,
+    /// Time of that entry.
+    pub at: UnixTime,
+    /// Server of the service.
+    pub node: NodeId,
+    /// Number of the crashes, and the last of them.
+    pub report: CrashReport,
+}
+
+/// Health of a group's service, as the leader sees it now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthRecord {
+    /// Group of the service.
+    pub group: GroupName,
+    /// All alarms that are on, with their findings.
+    pub alarms: BTreeMap<AlarmKind, String>,
+    /// Reports of the daemons that have counted further crashes.
+    pub crashes: BTreeMap<NodeId, (Incarnation, CrashReport)>,
+}
+
+/// Crashes of one release that form a loop.
+#[derive(Clone, Debug)]
+pub struct CrashLoop<'a> {
+    /// Number of the crashes.
+    pub count: u32,
+    /// Servers on which they were.
+    pub servers: BTreeSet<NodeId>,
+    /// Last of them.
+    pub last: &'a Crash,
+}
+
+impl GroupHealth {
+    /// Returns how many of the crashes that a daemon reports are not recorded yet.
+    pub fn unrecorded(&self, node: NodeId, incarnation: Incarnation, report: &CrashReport) -> u32 {
+        let known = self
+            .recorded
+            .get(&node)
+            .filter(|(recorded_incarnation, _)| *recorded_incarnation == incarnation);
+        report.count.saturating_sub(known.map_or(0, |(_, count)| *count))
+    }
+
+    /// Returns the crashes of a release after the entry `after`.
+    pub fn crashes_of(
+        &self,
+        release: ReleaseId,
+        after: LogIndex,
+    ) -> impl Iterator<Item = &Crash> + Clone {
+        self.crashes
+            .iter()
+            .filter(move |crash| crash.report.release == release && crash.index > after)
+    }
+}
+
+impl Group {
+    /// Returns the recent crashes of a release after the entry `after`, if they are three, or on both servers of two.
+    pub fn crash_loop(
+        &self,
+        release: ReleaseId,
+        after: LogIndex,
+        now: UnixTime,
+    ) -> Option<CrashLoop<'_>> {
+        let recent = self
+            .health
+            .crashes_of(release, after)
+            .filter(|crash| now.0.abs_diff(crash.at.0) < CRASH_LOOP_WINDOW_SECS);
+        let last = recent.clone().last()?;
+        let count = recent.clone().map(|it| it.report.count).fold(0, u32::saturating_add);
+        let servers = recent.map(|it| it.node).collect_set();
+        let is_everywhere = servers.len() >= self.counted().count().max(2);
+        (count >= CRASH_LOOP_THRESHOLD || is_everywhere).then_some(CrashLoop {
+            count,
+            servers,
+            last,
+        })
+    }
+}
+
+impl ClusterState {
+    pub(super) fn record_health(
+        &mut self,
+        (index, at): (LogIndex, UnixTime),
+        record: &HealthRecord,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let Group { health, members, .. } = self.group_mut(&record.group)?;
+        health.alarms.retain(|kind, _| record.alarms.contains_key(kind));
+        for (kind, finding) in &record.alarms {
+            let finding = text::shorten(finding, REASON_BYTES_MAX);
+            health.alarms.entry(*kind).or_insert(Alarm { index, at, finding });
+        }
+        for (node, (incarnation, report)) in &record.crashes {
+            let count = health.unrecorded(*node, *incarnation, report);
+            if count > 0 {
+                health.recorded.insert(*node, (*incarnation, report.count));
+                let report = CrashReport {
+                    count,
+                    release: report.release,
+                    reason: text::shorten(&report.reason, REASON_BYTES_MAX),
+                };
+                health.crashes.push_back(Crash { index, at, node: *node, report });
+            }
+        }
+        health.crashes.drain(..health.crashes.len().saturating_sub(CRASHES_MAX));
+        health.recorded.retain(|node, _| members.contains_key(node));
+        Ok(Vec::new())
+    }
+}
+
+/// Names the place that tells why a service fails. Files have no output of their own.
+pub fn log_hint(name: &GroupName, is_files: bool) -> String {
+    match is_files {
+        true => "the error log of the web server or of PHP, usually in /var/log/nginx or /var/log/apache2".to_owned(),
+        false => format!("baton logs -g {name}"),
+    }
+}

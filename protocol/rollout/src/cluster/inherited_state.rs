@@ -1,0 +1,156 @@
+//! State that a new log begins with: that of an archive, or of the first format. Its first command founds the mesh on top of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::cluster::ClusterState;
+use crate::cluster::audit::AuditLog;
+use crate::cluster::group::Group;
+use crate::cluster::health::GroupHealth;
+use crate::cluster::job::JobSchedule;
+use crate::cluster::join_token::KnownToken;
+use crate::cluster::permit::Permit;
+use crate::cluster::release::RegisteredRelease;
+use crate::cluster::rollout::RolloutPhase;
+use crate::cluster::roster::Member;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, LogIndex, NodeId, PermitId, ReleaseId};
+use baton_base::level::Level;
+use baton_base::time::UnixTime;
+use baton_mesh::trust::credential::Signer;
+
+/// Parts of an earlier state that go on.
+pub(crate) struct InheritedState {
+    /// Last entry of the earlier log. The new one goes on after it, so that no id of a rollout is used twice.
+    pub(crate) applied: LogIndex,
+    pub(crate) members: BTreeMap<NodeId, Member>,
+    pub(crate) removed: BTreeMap<NodeId, Member>,
+    pub(crate) groups: BTreeMap<GroupName, Group>,
+    pub(crate) releases: BTreeMap<ReleaseId, RegisteredRelease>,
+    pub(crate) permits: BTreeMap<PermitId, Permit>,
+    pub(crate) audit: AuditLog,
+}
+
+impl From<InheritedState> for ClusterState {
+    fn from(inheritance: InheritedState) -> Self {
+        let InheritedState { applied, members, removed, groups, releases, permits, audit } =
+            inheritance;
+        // Nobody knows how often these tokens were used.
+        let grants =
+            members.values().chain(removed.values()).filter_map(|it| it.certificate.grant().ok());
+        let tokens = grants
+            .map(|grant| (grant.token, KnownToken { grant, admitted: 0, is_withdrawn: true }));
+        let tokens = tokens.filter(|_| !members.is_empty()).collect_map();
+        let (level, members) = (Level::THIRD, Arc::new(members));
+        Self {
+            level,
+            applied,
+            tokens,
+            members,
+            removed,
+            groups,
+            releases,
+            permits,
+            audit,
+            ..Self::default()
+        }
+    }
+}
+
+impl ClusterState {
+    /// Returns the state that a mesh with another root key begins with. It has the groups, the history and the audit log, and no
+    /// members. Every earlier key is revoked, so that only the `confirmed` releases can be deployed: `signer` signs them anew.
+    #[must_use]
+    pub fn for_new_mesh(
+        &self,
+        signer: &Signer,
+        confirmed: &BTreeSet<ReleaseId>,
+        now: UnixTime,
+    ) -> Self {
+        let group = |(name, group): (&GroupName, &Group)| {
+            let mut group = group.for_new_mesh(confirmed, now);
+            // A release of a thief may be dated ahead, and would keep newer ones out.
+            let completed = group.completed.iter().filter_map(|it| self.releases.get(it));
+            group.sequence = completed.map(|it| it.header.sequence).max();
+            (name.clone(), group)
+        };
+        let mut cluster = Self::from(InheritedState {
+            applied: self.applied,
+            members: BTreeMap::new(),
+            removed: self
+                .removed
+                .iter()
+                .chain(self.members.iter())
+                .map(|(id, it)| (*id, it.clone()))
+                .collect_map(),
+            groups: self.groups.iter().map(group).collect_map(),
+            releases: self.releases.clone(),
+            permits: BTreeMap::new(),
+            audit: self.audit.clone(),
+        });
+        cluster.sign_again(signer, confirmed);
+        // Other keys have no power anyway, and must not use up the room for new ones.
+        let publishers =
+            cluster.releases.values().filter_map(|it| self.credentials.get(it.publisher));
+        for revoked in publishers.map(|credential| credential.revocation()).collect::<Vec<_>>() {
+            cluster.credentials.add(revoked);
+        }
+        cluster
+    }
+
+    /// Signs these releases anew. They keep their ids.
+    pub(crate) fn sign_again(&mut self, signer: &Signer, releases: &BTreeSet<ReleaseId>) {
+        self.credentials.add(signer.credential().clone());
+        for (id, release) in &mut self.releases {
+            release.is_inherited = releases.contains(id);
+            if release.is_inherited {
+                release.signed = signer.sign_frame(release.signed.bytes.clone());
+                release.publisher = signer.credential().key;
+            }
+        }
+    }
+
+    /// Returns the inherited releases that a group runs or can go back to. Each server keeps its copy, as there may be no other.
+    pub fn inherited(&self) -> impl Iterator<Item = (ReleaseId, &RegisteredRelease)> {
+        let kept = self.groups.values().flat_map(Group::retained_releases);
+        kept.filter_map(|id| Some((id, self.releases.get(&id).filter(|it| it.is_inherited)?)))
+    }
+}
+
+impl Group {
+    /// Returns the releases that the group runs, rolls out or can go back to.
+    pub fn retained_releases(&self) -> impl Iterator<Item = ReleaseId> {
+        self.stable
+            .into_iter()
+            .chain(self.active().map(|it| it.release))
+            .chain(self.rollback_candidates())
+    }
+
+    /// Returns the release of the group in a new mesh: the present one, or else the last one that is confirmed.
+    pub fn stable_among(&self, confirmed: &BTreeSet<ReleaseId>) -> Option<ReleaseId> {
+        let earlier = self.completed.iter().rev().copied();
+        self.stable.into_iter().chain(earlier).find(|it| confirmed.contains(it))
+    }
+
+    /// Returns the group without its servers, and without the releases that are not confirmed.
+    fn for_new_mesh(&self, confirmed: &BTreeSet<ReleaseId>, now: UnixTime) -> Self {
+        let mut group = Self {
+            members: Arc::default(),
+            watchers: BTreeSet::new(),
+            balancers: Default::default(),
+            health: GroupHealth::default(),
+            settings: self.settings.for_new_mesh(),
+            ..self.clone()
+        };
+        if let Some(rollout) = group.active_mut() {
+            (rollout.phase, rollout.ended_at) = (RolloutPhase::Aborted, Some(now));
+        }
+        // No server is to start with the revision of that rollout, which is gone.
+        group.rollouts.iter_mut().filter(|it| !it.is_settled()).for_each(|it| it.settings = None);
+        // The new servers begin without a past: the runs of the old ones would never end.
+        group.timetable = JobSchedule::default();
+        group.completed.retain(|release| confirmed.contains(release));
+        group.stable = self.stable_among(confirmed);
+        group
+    }
+}

@@ -1,0 +1,273 @@
+//! Commands about jobs, as every node applies them.
+
+use std::collections::VecDeque;
+
+use super::{
+    JobCommand, MissedRuns, OpenRun, PastRun, RunDecision, RunId, RunReport, RunResult,
+    START_DELAY_SECS_MAX, ScheduledJob,
+};
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::task::TaskOutcome;
+use baton_base::id::{GroupName, LogIndex, NodeId, Nonce};
+use baton_base::limits::{JOB_HISTORY, JOBS_MAX, REASON_BYTES_MAX};
+use baton_base::mutant::{self, Mutant};
+use baton_base::text;
+use baton_base::time::UnixTime;
+
+/// Seconds by which a job's last decided time may lie ahead when the job is planned anew. More than that comes from a clock that
+/// was wrong, and would keep the job from running until then.
+const CLOCK_LEAD_SECS_MAX: u64 = 3_600;
+
+/// Log entry that is being applied.
+#[derive(Clone, Copy)]
+struct EntryStamp {
+    index: LogIndex,
+    at: UnixTime,
+}
+
+impl ClusterState {
+    pub(in crate::cluster) fn apply_job(
+        &mut self,
+        (index, at): (LogIndex, UnixTime),
+        by: NodeId,
+        command: &JobCommand,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let entry = EntryStamp { index, at };
+        let id = match command {
+            JobCommand::Plan(name) => return self.plan_jobs(name, at).map(|()| Vec::new()),
+            JobCommand::Decide(id, _) | JobCommand::Report(id, ..) => id,
+        };
+        let group = self.group_mut(&id.group)?;
+        let (is_member, timetable) = (group.members.contains_key(&by), &mut group.timetable);
+        let job = timetable.jobs.get_mut(&id.job).ok_or_else(|| already_decided(id))?;
+        let before = job.run.map(|run| run.node);
+        let is_applied = match command {
+            JobCommand::Decide(_, RunDecision::Assign(node)) => {
+                let (due, node, timeout) = (id.due, *node, job.title.timeout);
+                let run = |release| OpenRun { due, node, release, timeout, begun: None };
+                job.assign(due, node, timetable.release.map(run))
+            }
+            JobCommand::Decide(_, RunDecision::Skip) => job.skip(entry, id.due),
+            JobCommand::Decide(_, RunDecision::Miss(missed)) => job.miss(entry, id.due, missed),
+            JobCommand::Decide(_, RunDecision::GiveUp(reason)) => {
+                job.end(entry, id.due, &TaskOutcome::Unknown { reason: reason.clone() })
+            }
+            JobCommand::Report(_, _, RunReport::Killed((release, reason))) => {
+                let run = OpenRun {
+                    due: id.due,
+                    node: by,
+                    release: *release,
+                    timeout: job.title.timeout,
+                    begun: None,
+                };
+                let is_applied = is_member && job.interrupt(entry, run, reason);
+                return is_applied
+                    .then(|| vec![ClusterEvent::RunChanged(by)])
+                    .ok_or_else(|| already_decided(id));
+            }
+            JobCommand::Report(_, nonce, report) => job.report(entry, id.due, (by, *nonce), report),
+            JobCommand::Plan(_) => false,
+        };
+        let servers = before.into_iter().chain(job.run.map(|run| run.node));
+        is_applied
+            .then(|| servers.map(ClusterEvent::RunChanged).collect())
+            .ok_or_else(|| already_decided(id))
+    }
+
+    /// Gives a group's timetable the jobs of the release in service. A new schedule counts from `now`.
+    fn plan_jobs(&mut self, name: &GroupName, now: UnixTime) -> Result<(), CommandRejection> {
+        let group =
+            self.groups.get(name).ok_or(CommandRejection::Unknown(format!("group {name}")))?;
+        let (desired, mut timetable) = (self.desired_jobs(group), group.timetable.clone());
+        for job in timetable.jobs.values_mut() {
+            if !group.timetable.is_unchanged(job, desired) {
+                let is_wrong =
+                    !job.is_planned && job.until.0 > now.0.saturating_add(CLOCK_LEAD_SECS_MAX);
+                job.until = if is_wrong { now } else { job.until.max(now) };
+                job.is_planned = false;
+            }
+        }
+        for title in desired.titles {
+            let job = timetable.jobs.entry(title.name.clone()).or_insert_with(|| ScheduledJob {
+                title: title.clone(),
+                is_planned: true,
+                until: now,
+                run: None,
+                past: VecDeque::new(),
+            });
+            (job.title, job.is_planned) = (title.clone(), true);
+        }
+        // Jobs that have left stay for a while: a rollback brings them back, and people look for their results.
+        let removed = timetable.jobs.values().filter(|job| !job.is_planned && job.run.is_none());
+        let mut removed: Vec<_> = removed.map(|job| (job.until, job.title.name.clone())).collect();
+        removed.sort();
+        for (_, name) in removed.iter().rev().skip(JOBS_MAX) {
+            timetable.jobs.remove(name);
+        }
+        (timetable.release, timetable.zone) = (desired.release, desired.zone.clone());
+        self.group_mut(name)?.timetable = timetable;
+        Ok(())
+    }
+}
+
+fn already_decided(id: &RunId) -> CommandRejection {
+    CommandRejection::InvalidState(format!("this run of the job {} is decided already", id.job))
+}
+
+/// Each of these changes returns whether it fits the state of the job. If not, it changes nothing.
+impl ScheduledJob {
+    fn is_undecided(&self, due: UnixTime) -> bool {
+        self.is_planned && due > self.until
+    }
+
+    fn assign(&mut self, due: UnixTime, node: NodeId, new: Option<OpenRun>) -> bool {
+        let is_undecided = self.is_undecided(due);
+        match &mut self.run {
+            // The server of a begun run may be silent, and still run the job.
+            Some(run) if run.begun.is_some() && !mutant::active(Mutant::JobTwice) => return false,
+            Some(run) if run.due == due => (run.node, run.begun) = (node, None),
+            None if is_undecided && new.is_some() => (self.run, self.until) = (new, due),
+            _ => return false,
+        }
+        true
+    }
+
+    fn skip(&mut self, entry: EntryStamp, due: UnixTime) -> bool {
+        let fits = self.is_undecided(due) && self.run.is_some();
+        if fits {
+            self.until = due;
+            self.record(entry, due, RunResult::Skipped);
+        }
+        fits
+    }
+
+    fn miss(&mut self, entry: EntryStamp, due: UnixTime, missed: &MissedRuns) -> bool {
+        let unbegun = self.run.take_if(|run| run.due == due && run.begun.is_none());
+        if unbegun.is_none() && !self.is_undecided(due) {
+            return false;
+        }
+        self.until = self.until.max(due).max(missed.until);
+        if !mutant::active(Mutant::JobMissedSilently) {
+            let reason = text::shorten(&missed.reason, REASON_BYTES_MAX / 2);
+            self.record(entry, due, RunResult::Missed(MissedRuns { reason, ..missed.clone() }));
+        }
+        true
+    }
+
+    fn report(
+        &mut self,
+        entry: EntryStamp,
+        due: UnixTime,
+        (by, nonce): (NodeId, Nonce),
+        report: &RunReport,
+    ) -> bool {
+        let Some(run) = self.run.as_mut().filter(|run| run.due == due && run.node == by) else {
+            return false;
+        };
+        let is_in_time = entry.at.0 <= due.0.saturating_add(START_DELAY_SECS_MAX);
+        match (report, run.begun) {
+            (RunReport::Begin, None) if is_in_time => run.begun = Some(nonce),
+            (RunReport::Return, Some(begun)) if begun == nonce => run.begun = None,
+            (RunReport::End(outcome), Some(begun)) if begun == nonce => {
+                return self.end(entry, due, outcome);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn end(&mut self, entry: EntryStamp, due: UnixTime, outcome: &TaskOutcome) -> bool {
+        let ended = self.run.take_if(|run| run.due == due && run.begun.is_some());
+        ended
+            .map(|run| self.record(entry, due, RunResult::Ended(run, outcome.shortened())))
+            .is_some()
+    }
+
+    /// Records that what a run has left behind was killed. Later runs may have pushed its first result out of the history.
+    fn interrupt(&mut self, entry: EntryStamp, run: OpenRun, reason: &str) -> bool {
+        let is_over = run.due <= self.until && self.run.is_none_or(|open| open.due != run.due);
+        if !is_over || self.interrupted_on(run.node).any(|due| due == run.due) {
+            return false;
+        }
+        self.past.retain(|past_run| !matches!(&past_run.result, RunResult::Ended(ended, TaskOutcome::Succeeded) if (ended.due, ended.node) == (run.due, run.node)));
+        let outcome = TaskOutcome::Unknown { reason: reason.to_owned() };
+        self.record(entry, run.due, RunResult::Ended(run, outcome.shortened()));
+        true
+    }
+
+    fn record(&mut self, EntryStamp { index, at }: EntryStamp, due: UnixTime, result: RunResult) {
+        self.past.push_back(PastRun { index, at, due, result });
+        if self.past.len() > JOB_HISTORY {
+            // The last result other than a skip stays, because it says whether the job is in trouble.
+            let last = self.past.iter().rposition(|it| it.result != RunResult::Skipped);
+            self.past.remove(usize::from(last == Some(0)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use super::*;
+    use baton_spec::job::JobSummary;
+
+    #[test]
+    fn skipped_runs_do_not_push_the_last_failure_out_of_the_history() {
+        let title = JobSummary {
+            name: "report".parse().unwrap(),
+            schedule: "* * * * *".parse().unwrap(),
+            timeout: Duration::from_secs(1),
+        };
+        let until = UnixTime(0);
+        let mut job =
+            ScheduledJob { title, is_planned: true, until, run: None, past: VecDeque::new() };
+        let entry = EntryStamp { index: LogIndex::default(), at: until };
+        let missed = RunResult::Missed(MissedRuns { until, count: Some(1), reason: String::new() });
+        job.record(entry, until, missed.clone());
+        for due in 1..=30 {
+            job.record(entry, UnixTime(due), RunResult::Skipped);
+        }
+        assert_eq!(job.past.len(), JOB_HISTORY);
+        assert_eq!(job.past[0].result, missed);
+        assert_eq!(job.past[JOB_HISTORY - 1].due, UnixTime(30));
+    }
+
+    #[test]
+    fn killing_background_processes_marks_a_successful_run_interrupted_once() {
+        let (timeout, due) = (Duration::from_secs(1), UnixTime(60));
+        let title = JobSummary {
+            name: "report".parse().unwrap(),
+            schedule: "* * * * *".parse().unwrap(),
+            timeout,
+        };
+        let run = OpenRun {
+            due,
+            node: NodeId([1; 32]),
+            release: baton_base::id::ReleaseId([2; 32]),
+            timeout,
+            begun: Some(Nonce(1)),
+        };
+        let mut job = ScheduledJob {
+            title,
+            is_planned: true,
+            until: due,
+            run: Some(run),
+            past: VecDeque::new(),
+        };
+        let entry = EntryStamp { index: LogIndex::default(), at: due };
+        assert!(!job.interrupt(entry, run, "killed"), "the run is still open");
+        assert!(job.end(entry, due, &TaskOutcome::Succeeded));
+        assert!(
+            !job.interrupt(entry, OpenRun { due: UnixTime(120), ..run }, "killed"),
+            "there was no such run"
+        );
+        assert!(job.interrupt(entry, run, "killed") && !job.interrupt(entry, run, "killed"));
+        let results = Vec::from_iter(job.past.iter().map(|it| &it.result));
+        assert_eq!(
+            results,
+            [&RunResult::Ended(run, TaskOutcome::Unknown { reason: "killed".to_owned() })]
+        );
+    }
+}

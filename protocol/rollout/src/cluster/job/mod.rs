@@ -1,0 +1,239 @@
+//! Scheduled jobs of a group, as the log records them (rule Jobs of `docs/safety.md`).
+//!
+//! ```text
+//! due ─ Assign → assigned ─ Begin → begun ─ End, GiveUp → past
+//!  │              ↺ Assign ← Return ──┘
+//!  └─ Skip, Miss ────┴─ Miss ───────────────────────────→ past
+//! ```
+//! Only the leader reads schedules. The log accepts each time of a job once, and one `Begin` for it. A run holds no permit.
+//!
+//! * `lifecycle`: applies the commands
+
+mod lifecycle;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::group::Group;
+use crate::cluster::task::TaskOutcome;
+use baton_base::codec::Variant;
+use baton_base::id::{GroupName, JobName, LogIndex, NodeId, Nonce, ReleaseId};
+use baton_base::time::UnixTime;
+use baton_spec::job::JobSummary;
+use baton_spec::time_zone::TimeZone;
+
+/// Seconds after its time in which a run may still begin. This is enough for an election and a second server, and ends before
+/// the next minute.
+pub const START_DELAY_SECS_MAX: u64 = 45;
+
+/// Jobs of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobSchedule {
+    /// Release from which the jobs run; `None` if the group runs no jobs.
+    pub release: Option<ReleaseId>,
+    /// Time zone of the schedules.
+    pub zone: TimeZone,
+    /// Jobs of that release, and some of earlier ones.
+    pub jobs: BTreeMap<JobName, ScheduledJob>,
+}
+
+/// State of one job in one group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduledJob {
+    /// Name and times.
+    pub title: JobSummary,
+    /// Whether further runs are due. The release in service may no longer have the job, or the group has turned jobs off.
+    pub is_planned: bool,
+    /// Time up to which every run is decided.
+    pub until: UnixTime,
+    /// Run that has not ended.
+    pub run: Option<OpenRun>,
+    /// Latest results, oldest first.
+    pub past: VecDeque<PastRun>,
+}
+
+/// Identity of a run: its job and its time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RunId {
+    /// Group that runs the job.
+    pub group: GroupName,
+    /// Name of the job.
+    pub job: JobName,
+    /// Time that the schedule names.
+    pub due: UnixTime,
+}
+
+/// Run that the leader has given to a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenRun {
+    /// Time that the schedule names.
+    pub due: UnixTime,
+    /// Server that runs the job.
+    pub node: NodeId,
+    /// Release from which the job runs. The server keeps it until the run ends.
+    pub release: ReleaseId,
+    /// Time limit of the job in that release.
+    pub timeout: Duration,
+    /// Nonce of the request with which the server has begun.
+    pub begun: Option<Nonce>,
+}
+
+/// Result of one run, or of several that were missed together.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastRun {
+    /// Log entry that recorded the result.
+    pub index: LogIndex,
+    /// Time of that entry.
+    pub at: UnixTime,
+    /// Time that the schedule names; of several runs, the first.
+    pub due: UnixTime,
+    /// Result of the run.
+    pub result: RunResult,
+}
+
+/// Result of a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunResult {
+    /// The run has begun and is over.
+    Ended(OpenRun, TaskOutcome),
+    /// The previous run had not ended.
+    Skipped,
+    /// No server has begun in time.
+    Missed(MissedRuns),
+}
+
+/// Runs in a row that did not happen.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissedRuns {
+    /// Time up to which the runs are missed.
+    pub until: UnixTime,
+    /// Number of the runs; `None` if there are too many to count.
+    pub count: Option<u32>,
+    /// Cause, for people.
+    pub reason: String,
+}
+
+/// Command about jobs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobCommand {
+    /// Decision of the leader that a group's timetable follows its release and policy now.
+    Plan(GroupName),
+    /// Decision of the leader about a run.
+    Decide(RunId, RunDecision),
+    /// Statement of the server to which a run is assigned. The nonce is that of its request to begin.
+    Report(RunId, Nonce, RunReport),
+}
+
+/// Decision of the leader about a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunDecision {
+    /// Gives the run to this server, unless another one has begun.
+    Assign(NodeId),
+    /// Leaves the run out, because the previous one goes on.
+    Skip,
+    /// Records that the run, and maybe later ones, did not happen.
+    Miss(MissedRuns),
+    /// Ends a run whose server will not report, for this reason.
+    GiveUp(String),
+}
+
+/// Statement of a server about its run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunReport {
+    /// The server starts the job if this entry reaches it in time.
+    Begin,
+    /// The entry that lets the run begin came too late. The server has not started the job, and never will under this nonce.
+    Return,
+    /// The job has ended.
+    End(TaskOutcome),
+    /// Processes that the run has left behind, from this release, were killed for this reason. The nonce does not count.
+    Killed(#[serde(with = "Variant::<5>")] (ReleaseId, String)),
+}
+
+/// Jobs that a group should run.
+#[derive(Clone, Copy, Debug)]
+pub struct DesiredJobs<'a> {
+    /// Release from which they run.
+    pub release: Option<ReleaseId>,
+    /// Names and times.
+    pub titles: &'a [JobSummary],
+    /// Time zone of the group.
+    pub zone: &'a TimeZone,
+}
+
+impl JobSchedule {
+    /// Returns whether the timetable has these jobs.
+    pub fn is_up_to_date(&self, desired: DesiredJobs<'_>) -> bool {
+        self.release == desired.release && (self.release.is_none() || self.zone == *desired.zone)
+    }
+
+    /// Returns whether `job` has the same times among the `desired` jobs.
+    pub fn is_unchanged(&self, job: &ScheduledJob, desired: DesiredJobs<'_>) -> bool {
+        let is_same = |title: &JobSummary| {
+            title.name == job.title.name && title.schedule == job.title.schedule
+        };
+        job.is_planned && self.zone == *desired.zone && desired.titles.iter().any(is_same)
+    }
+
+    /// Returns the next time at which a job is due.
+    pub fn next_due(&self, job: &ScheduledJob) -> Option<UnixTime> {
+        job.is_planned.then(|| job.title.schedule.after(job.until, &self.zone).next())?
+    }
+}
+
+impl Group {
+    /// Returns the release in service. While two are, it is the older one, because the new one may still fail. On the way back,
+    /// that is the release to which the group returns.
+    pub fn release_in_service(&self) -> Option<ReleaseId> {
+        let stable = self.stable?;
+        let is_run = |release: &ReleaseId| {
+            self.members
+                .iter()
+                .any(|(node, member)| member.running == Some(*release) && self.counts(*node))
+        };
+        // An aborted rollout may have left its release on all servers.
+        let ended = self.rollouts.iter().rev().filter(|rollout| rollout.phase.is_over());
+        let unproven = ended.chain(self.active()).map(|rollout| rollout.release);
+        self.returns_to().into_iter().chain([stable]).chain(unproven).find(is_run).or(self.stable)
+    }
+}
+
+impl ClusterState {
+    /// Returns the jobs that a group should run, by its release and policy.
+    pub fn desired_jobs<'a>(&'a self, group: &'a Group) -> DesiredJobs<'a> {
+        let release = group
+            .release_in_service()
+            .filter(|_| !group.policy.jobs_off && group.maintenance().is_none());
+        let known = release.and_then(|release| self.releases.get(&release));
+        let titles = known.map(|it| it.header.jobs.as_slice()).unwrap_or_default();
+        let release = release.filter(|_| !titles.is_empty());
+        DesiredJobs { release, titles, zone: &group.policy.time_zone }
+    }
+
+    /// Returns the runs that have not ended, of all groups.
+    pub fn open_runs(&self) -> impl Iterator<Item = (RunId, OpenRun)> {
+        self.groups.iter().flat_map(|(name, group)| {
+            group
+                .timetable
+                .jobs
+                .values()
+                .filter_map(|job| Some((job.id(name, job.run?.due), job.run?)))
+        })
+    }
+}
+
+impl ScheduledJob {
+    /// Returns the times of the last runs that were interrupted on `node`.
+    pub fn interrupted_on(&self, node: NodeId) -> impl Iterator<Item = UnixTime> {
+        let is_interrupted_here = move |past_run: &&PastRun| matches!(&past_run.result, RunResult::Ended(run, TaskOutcome::Unknown { .. }) if run.node == node);
+        self.past.iter().filter(is_interrupted_here).map(|it| it.due)
+    }
+
+    /// Returns the id of the run at `due`.
+    pub fn id(&self, group: &GroupName, due: UnixTime) -> RunId {
+        RunId { group: group.clone(), job: self.title.name.clone(), due }
+    }
+}

@@ -1,0 +1,106 @@
+//! Right to read the output of a group's service on another server. That output may quote secrets and the data of users.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::event::CommandRejection;
+use baton_base::codec;
+use baton_base::id::{GroupName, NodeId};
+use baton_base::time::UnixTime;
+use baton_mesh::trust::credential::{Credential, Permission, SignedCredential, Signer};
+use baton_mesh::trust::key::Signature;
+use baton_mesh::trust::key::{self, SignaturePurpose};
+
+/// Statement of an operator that one server reads the output of one group. It is of no use to the servers to which it is shown.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LogAccessPass {
+    credential: SignedCredential,
+    signature: Signature,
+}
+
+impl LogAccessPass {
+    /// Signs a pass for the server `reader`.
+    pub fn sign(operator: &Signer, reader: NodeId, group: &GroupName) -> Self {
+        let signature = operator.sign_output_pass(&codec::encode(&(reader, group)));
+        Self { credential: operator.signed_credential().clone(), signature }
+    }
+}
+
+impl ClusterState {
+    /// Checks that `reader`, whose connection has proved its key, may read the output of a group.
+    ///
+    /// # Errors
+    /// It has no pass of its own from a key that may give orders about the group, or read its logs, now.
+    pub fn check_log_access(
+        &self,
+        now: UnixTime,
+        reader: NodeId,
+        group: &GroupName,
+        pass: Option<&LogAccessPass>,
+    ) -> Result<(), CommandRejection> {
+        let operator = pass.and_then(|pass| self.signer_of(pass, reader, group));
+        let may_read =
+            |key: &Credential| self.credentials.newest(key).rights.permits(Permission::Logs, group);
+        match self.check_operator(now, operator.as_ref(), Some(group)) {
+            Err(CommandRejection::MissingRight { .. })
+                if operator.as_ref().is_some_and(may_read) =>
+            {
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    fn signer_of(
+        &self,
+        pass: &LogAccessPass,
+        reader: NodeId,
+        group: &GroupName,
+    ) -> Option<Credential> {
+        let credential = pass.credential.verify(self.mesh()?.0).ok()?;
+        let signed = codec::encode(&(reader, group));
+        key::verify(&credential.key.0, SignaturePurpose::OutputPass, &signed, &pass.signature)
+            .ok()?;
+        Some(credential)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::command::ClusterCommand;
+    use crate::cluster::tests::test_signer;
+    use crate::cluster::tests::{TestCluster, key, node};
+    use baton_mesh::trust::credential::{Rights, Scope};
+    use baton_mesh::trust::key::SecretKey;
+
+    #[test]
+    fn pass_needs_a_valid_key_for_the_group_and_names_its_reader() {
+        let (mut mesh, (root, _)) = (TestCluster::new(3, "1"), test_signer());
+        let (group, other): (_, GroupName) = (mesh.group.clone(), "other".parse().unwrap());
+        let appoint = |root: &SecretKey, rights| {
+            Signer::issue(root, key(90), "bob".parse().unwrap(), rights, Some(UnixTime(100)))
+        };
+        let only = |group: &GroupName| Rights::for_commands(Scope::Only([group.clone()].into()));
+        let reads = |mesh: &TestCluster, now, pass: Option<&LogAccessPass>| {
+            mesh.cluster.check_log_access(UnixTime(now), node(2), &group, pass).is_ok()
+        };
+
+        let bob = appoint(&root, only(&group));
+        let pass = LogAccessPass::sign(&bob, node(2), &group);
+        assert!(reads(&mesh, 1, Some(&pass)));
+        assert!(!reads(&mesh, 101, Some(&pass)) && !reads(&mesh, 1, None));
+        for wrong in [
+            LogAccessPass::sign(&bob, node(3), &group),
+            LogAccessPass::sign(&bob, node(2), &other),
+            LogAccessPass::sign(&appoint(&root, only(&other)), node(2), &group),
+            LogAccessPass::sign(&appoint(&root, Rights::for_releases(Scope::All)), node(2), &group),
+            LogAccessPass::sign(&appoint(&key(77), Rights::all()), node(2), &group),
+        ] {
+            assert!(!reads(&mesh, 1, Some(&wrong)), "{wrong:?}");
+        }
+        let credential = SignedCredential::issue(&root, &bob.credential().revocation());
+        mesh.submit_ok(1, ClusterCommand::SetCredential { credential, person: String::new() });
+        assert!(!reads(&mesh, 1, Some(&pass)));
+    }
+}

@@ -1,0 +1,460 @@
+//! Replicated state: roster, policies, releases, rollouts, permits, audit log.
+//!
+//! [`ClusterState`] is a pure function of the log. [`ClusterState::apply`] takes the entries in order, on every node alike, and
+//! returns what each entry changed. An invalid command is refused and changes nothing. A permit over the cap is
+//! also refused here, so that even a faulty coordinator cannot break the rule Cap of `docs/safety.md`.
+//!
+//! * [`command`]: commands in the log; [`signed_command`]: their signatures; [`authorization`]: who may give which; [`event`]: their
+//!   results
+//! * [`roster`]: members and voters; [`join_token`]: tokens with which servers join; [`log_access`]: who may read a service's output
+//! * [`group`], [`policy`] and [`group_removal`]: groups; [`freeze`]: times without new releases; [`release`]: releases
+//! * [`document`]: a group as people write it, and its changes
+//! * [`settings`]: definitions, variables and secrets of groups; [`balancers`]: balancers that are off or lost, and their certificates;
+//!   [`trusted_proxies`]: those that a service trusts
+//! * [`rollout`] with [`rollout_lifecycle`]: rollouts; [`permit`] with [`permit_lifecycle`]: permits
+//! * [`canary`]: weights that give a release a share of the users; [`gate`]: checks between two stages
+//! * [`observations`]: what the leader has seen in a rollout; [`health`]: crashes and alarms; [`rollback`]: rules of a rollback;
+//!   [`closed_paths`]: paths of a site that stay closed after one
+//! * [`convergence`]: servers that have missed a rollout; [`absence`]: those that are gone for a while; [`departure`]: for good
+//! * [`blue_green`]: the step of blue-green rollouts that moves all servers at once
+//! * [`maintenance`]: work of people on whole servers; [`task`]: commands that run once for each release; [`job`]: those
+//!   that run at set times
+//! * [`level`]: formats and rules that the mesh uses; `inheritance`: the state that a new log begins with
+//! * [`cap`]: members out of service in each protected set; [`zones`]: in each zone; `takeover`: return after the majority of the voters was lost
+
+pub mod absence;
+mod alarm_advice;
+pub mod audit;
+pub mod authorization;
+pub mod balancers;
+pub mod blue_green;
+pub mod build_request;
+pub mod canary;
+pub mod cap;
+pub mod closed_paths;
+pub mod command;
+mod command_history;
+pub mod control_server;
+pub mod convergence;
+pub mod departure;
+pub mod document;
+mod downtime;
+pub mod event;
+pub mod freeze;
+pub mod gate;
+pub mod group;
+pub mod group_removal;
+pub mod health;
+pub(crate) mod inherited_state;
+pub mod job;
+pub mod join_token;
+pub mod level;
+pub mod log_access;
+pub mod maintenance;
+pub mod observations;
+pub mod ownership;
+pub mod permit;
+pub mod permit_lifecycle;
+pub mod policy;
+pub mod release;
+pub mod repeated_command;
+pub mod rollback;
+pub mod rollout;
+pub mod rollout_lifecycle;
+pub mod roster;
+pub mod settings;
+pub mod signed_command;
+pub mod singleton_lease;
+pub mod suspension;
+mod takeover;
+pub mod task;
+#[cfg(test)]
+pub(crate) mod tests;
+pub mod trusted_proxies;
+pub mod zones;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use baton_base::assertion;
+use baton_base::codec::{self, Field};
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, KeyId, LogIndex, MeshId, MeshName, NodeId, PermitId, ReleaseId};
+use baton_base::level::Level;
+use baton_base::limits::{COMMAND_BYTES_MAX, REASON_BYTES_MAX};
+use baton_base::mutant::{self, Mutant};
+use baton_mesh::consensus::{CommittedEntry, VoterSet};
+use baton_mesh::trust::credential::{KnownCredentials, SignedCredential};
+
+use audit::AuditLog;
+use command::{ClusterCommand, RolloutOperation};
+use command_history::CommandHistory;
+use event::{ClusterEvent, CommandRejection};
+use group::Group;
+use join_token::KnownToken;
+use maintenance::Maintenance;
+use permit::Permit;
+use release::RegisteredRelease;
+use rollout_lifecycle::GroupRestartRequest;
+use roster::Member;
+use signed_command::{SignedCommand, VerifiedCommand};
+
+/// State that all nodes of the mesh agree on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterState {
+    #[serde(with = "codec::mesh_level")]
+    level: Level,
+    applied: LogIndex,
+    mesh: Option<(MeshId, MeshName)>,
+    tokens: BTreeMap<KeyId, KnownToken>,
+    /// Large maps are shared by the copies of a fleet until one copy changes them.
+    members: Arc<BTreeMap<NodeId, Member>>,
+    removed: BTreeMap<NodeId, Member>,
+    voters: VoterSet,
+    groups: BTreeMap<GroupName, Group>,
+    /// Groups that a person has removed, with the servers that have not stopped their services yet.
+    #[serde(with = "Field::<4>")]
+    removed_groups: BTreeMap<GroupName, BTreeSet<NodeId>>,
+    releases: BTreeMap<ReleaseId, RegisteredRelease>,
+    credentials: KnownCredentials,
+    permits: BTreeMap<PermitId, Permit>,
+    /// Requests for maintenance that have no permit yet.
+    waiting: BTreeMap<NodeId, Maintenance>,
+    /// Last entry that closed a permit without a proof that its holder serves.
+    closed_unproven: LogIndex,
+    orders: CommandHistory,
+    audit: AuditLog,
+    /// Latest releases that have gone with their groups. The servers delete their copies.
+    #[serde(with = "Field::<6>")]
+    abandoned: Vec<ReleaseId>,
+}
+
+/// Result of one log entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AppliedEntry {
+    /// Index of the entry.
+    pub index: LogIndex,
+    /// Node that asked, and its number for the request. `None` for entries of the consensus itself.
+    pub origin: Option<(NodeId, u64)>,
+    /// Changes, or the reason of the refusal.
+    pub outcome: Result<Vec<ClusterEvent>, CommandRejection>,
+}
+
+impl ClusterState {
+    /// Applies the entry at `index`, which must be the one after [`ClusterState::applied`]. Meanwhile, [`codec::readable`] is the level
+    /// whose rules hold, and no frame above it can be read, such as the header of a release.
+    ///
+    /// # Panics
+    /// `index` is not the next one. After a lost or repeated entry, this node would disagree with the mesh forever.
+    pub fn apply(&mut self, index: LogIndex, entry: &CommittedEntry) -> AppliedEntry {
+        assert_eq!(index, self.applied.next(), "entries are applied once and in order");
+        self.applied = index;
+        let applied = |origin, outcome| AppliedEntry { index, origin, outcome };
+        match entry {
+            CommittedEntry::Nothing => applied(None, Ok(Vec::new())),
+            CommittedEntry::Voters(membership) => {
+                self.set_voters(membership);
+                applied(None, Ok(vec![ClusterEvent::RosterChanged]))
+            }
+            CommittedEntry::Command(bytes) if bytes.len() > COMMAND_BYTES_MAX => {
+                let text = format!("{} bytes, more than a command may have", bytes.len());
+                applied(None, Err(CommandRejection::Malformed(text)))
+            }
+            CommittedEntry::Command(bytes) => {
+                let level = self.level.max(Level::for_frame(bytes));
+                let verified = match codec::with_readable_level(level, || {
+                    VerifiedCommand::read(bytes)
+                }) {
+                    Ok(verified) => verified,
+                    Err(error) => {
+                        return applied(None, Err(CommandRejection::Malformed(error.to_string())));
+                    }
+                };
+                // These refusals are not audited: otherwise anybody could fill the audit log.
+                let allowed = self.check_level(level, &verified.command);
+                let allowed = allowed.and_then(|()| self.check_authors(&verified));
+                let rules = if mutant::active(Mutant::NewRulesForOldEntry) {
+                    Level::HIGHEST
+                } else {
+                    level
+                };
+                let outcome = allowed.and_then(|()| {
+                    codec::with_readable_level(rules, || self.apply_once(index, &verified))
+                });
+                if assertion::ENABLED {
+                    self.check_invariants();
+                }
+                applied(Some((verified.by, verified.request)), outcome)
+            }
+        }
+    }
+
+    /// Checks that the authors of a command may give it in this mesh.
+    fn check_authors(&self, verified: &VerifiedCommand) -> Result<(), CommandRejection> {
+        let VerifiedCommand { mesh, by, at, operator, command, .. } = verified;
+        let known = match (command, &self.mesh) {
+            (ClusterCommand::Found { .. }, Some(_)) => {
+                return Err(CommandRejection::AlreadyFounded);
+            }
+            (ClusterCommand::Found { mesh, founder, .. }, None)
+                if founder.certificate.node == *by =>
+            {
+                *mesh
+            }
+            (_, Some((mesh, _))) => *mesh,
+            (_, None) => return Err(CommandRejection::NotMember),
+        };
+        if *mesh != known {
+            return Err(CommandRejection::Untrusted("the command is for another mesh".to_owned()));
+        }
+        if self.mesh.is_none() {
+            return Ok(()); // the founder's certificate is checked with the command
+        }
+        self.check_author(*at, *by, operator.as_ref(), command)
+    }
+
+    /// Applies a command. A copy of an earlier order changes nothing. It gets the earlier result, or [`CommandRejection::PossibleReplay`].
+    fn apply_once(
+        &mut self,
+        index: LogIndex,
+        verified: &VerifiedCommand,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let is_operator_command = verified.command.needs_operator(verified.by);
+        if is_operator_command && let Some(result) = self.orders.previous_result(index, verified) {
+            return result;
+        }
+        let description = audit::describe_before(self, &verified.command);
+        let outcome = match &verified.refusal {
+            Some(reason) => Err(CommandRejection::NotHeld(reason.clone())),
+            None => self.apply_command(index, verified).map(|mut events| {
+                events.extend(self.dismiss_uncounted());
+                events.extend(self.skip_canary_stages_if_alone());
+                events.extend(self.complete_tasks());
+                events
+            }),
+        };
+        if let Some(operator) = verified.operator.as_ref().filter(|_| is_operator_command) {
+            self.orders.record(index, verified, &outcome);
+            self.credentials.add(operator.clone()); // a key that was never announced can be revoked from now on
+        }
+        if let Some(description) =
+            description.or_else(|| audit::describe(self, &verified.command, outcome.is_ok()))
+        {
+            self.audit.record(index, verified, description, &outcome);
+        }
+        outcome
+    }
+
+    fn apply_command(
+        &mut self,
+        index: LogIndex,
+        verified: &VerifiedCommand,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let by = verified.by;
+        if verified.command.texts().any(|text| text.len() > REASON_BYTES_MAX) {
+            return Err(CommandRejection::Limit(format!(
+                "a text has at most {REASON_BYTES_MAX} bytes"
+            )));
+        }
+        if self.level >= Level::SIXTH
+            && let Some(repetition) = self.repeat_action(&verified.command)
+        {
+            return self.apply_repeat(repetition, verified);
+        }
+        match &verified.command {
+            ClusterCommand::Found { mesh, name, founder, level } => {
+                self.found_mesh(*mesh, name, founder, *level)
+            }
+            ClusterCommand::RaiseLevel(rise) => self.raise_level(rise.level),
+            ClusterCommand::RemoveGroup(removal) => self.apply_removal(by, removal),
+            ClusterCommand::Job(command) => self.apply_job((index, verified.at), by, command),
+            ClusterCommand::RecordHealth(record) => {
+                self.record_health((index, verified.at), record)
+            }
+            ClusterCommand::LimitRollback(order) => self.set_rollback_limits(order),
+            ClusterCommand::CatchUp(stale) => self.catch_up(index, verified, stale),
+            ClusterCommand::SetPresence(presence) => self.set_presence(presence),
+            ClusterCommand::Depart(departure) => self.depart(by, departure),
+            ClusterCommand::Settings(command) => self.apply_settings(index, verified, command),
+            ClusterCommand::Balancers(command) => {
+                self.apply_balancers((index, verified.at), by, command)
+            }
+            ClusterCommand::Admit(candidate) => self.admit(candidate, verified.at),
+            ClusterCommand::Describe { addresses, incarnation, zone } => {
+                self.check_incarnation(by, *incarnation)?;
+                let events = self.set_addresses(by, addresses)?;
+                if let Some(zone) = zone {
+                    self.member_mut(by)?.zone.clone_from(zone);
+                }
+                Ok(events)
+            }
+            ClusterCommand::Live { incarnation } => self.set_incarnation(by, *incarnation),
+            ClusterCommand::AllotVoter { node } => self.allot_voter(index, *node),
+            ClusterCommand::Remove { node, .. } => {
+                self.remove(*node, roster::TokenOnRemoval::Withdrawn)
+            }
+            ClusterCommand::SetGroup { group, change, .. } => {
+                self.edit_document(group, None, |cluster| cluster.set_group(group, change))
+            }
+            ClusterCommand::JoinGroup { group, ports, incarnation } => {
+                self.check_incarnation(by, *incarnation)?;
+                self.join_group(group, by, *ports)
+            }
+            ClusterCommand::WatchBalancer { group, on, incarnation } => {
+                self.check_incarnation(by, *incarnation)?;
+                self.watch_balancer(group, by, *on)
+            }
+            ClusterCommand::Quarantine { group, node, on, .. } => {
+                self.quarantine(group, *node, *on)
+            }
+            ClusterCommand::Enroll { group, release, rollout, incarnation } => {
+                self.check_incarnation(by, *incarnation)?;
+                self.enroll(group, by, *release, *rollout)
+            }
+            ClusterCommand::Register { header } => self.register(header, index, verified.at),
+            ClusterCommand::SetCredential { credential, .. } => self.set_credential(credential),
+            ClusterCommand::AnnounceToken { grant, .. } => self.announce_token(grant, verified.at),
+            ClusterCommand::WithdrawToken { token, .. } => self.withdraw_token(*token),
+            ClusterCommand::ExtendRights { node, rights, .. } => self.extend_rights(*node, rights),
+            ClusterCommand::TakeOver { takeover, .. } => self.record_takeover(takeover),
+            ClusterCommand::CreateRollout(new) => self.create_rollout(index, verified, new),
+            ClusterCommand::Restart { group, expected, person, only } => {
+                let new = GroupRestartRequest { group, expected: *expected, person, only: *only };
+                self.restart(index, verified, &new)
+            }
+            ClusterCommand::LeaveGroup { group, incarnation, .. } => {
+                self.check_incarnation(by, *incarnation)?;
+                self.leave_group(group, by)
+            }
+            ClusterCommand::Outdated { group, changed, incarnation } => {
+                self.check_incarnation(by, *incarnation)?;
+                self.set_outdated(group, by, changed.as_deref())
+            }
+            ClusterCommand::Decide(decision) => self.decide(index, verified.at, decision),
+            ClusterCommand::Steer {
+                group,
+                rollout,
+                stage,
+                order: RolloutOperation::Promote,
+                ..
+            } if !self.is_by_operator(verified, group) => {
+                self.approve(group, (*rollout, *stage), verified.at)
+            }
+            ClusterCommand::Steer { group, rollout, stage, order, .. } => {
+                self.apply_rollout_operation(group, (*rollout, *stage), order, verified.at)
+            }
+            ClusterCommand::Begin { permit, incarnation, nonce } => {
+                self.begin(*permit, by, *incarnation, *nonce)
+            }
+            ClusterCommand::Close { permit, incarnation, proof } => {
+                self.close(*permit, by, *incarnation, proof)
+            }
+            ClusterCommand::Fail { permit, incarnation, release, settings, reason } => {
+                self.fail(*permit, by, *incarnation, (*release, *settings), reason)
+            }
+            ClusterCommand::Override { permit, phase, fenced, .. } => {
+                self.close_by_override(*permit, *phase, *fenced)
+            }
+            ClusterCommand::RequestMaintenance { node, work, person, ends_boot, kind } => {
+                self.request_maintenance(index, verified, *node, (work, person, *kind), *ends_boot)
+            }
+            ClusterCommand::SettleTask { group, rollout, task, permit, is_done, .. } => {
+                self.settle_task(group, *rollout, (task, *permit), *is_done)
+            }
+            ClusterCommand::GrantMaintenance(grant) => self.grant_maintenance(index, grant),
+            ClusterCommand::ReportWork { node, maintenance, state, .. } => {
+                self.report_work(*node, *maintenance, state)
+            }
+        }
+    }
+
+    /// Returns whether the log has refused this order lately.
+    pub fn was_rejected(&self, signed: &SignedCommand) -> bool {
+        self.orders.was_rejected(*blake3::hash(&signed.bytes).as_bytes())
+    }
+
+    fn set_credential(
+        &mut self,
+        signed: &SignedCredential,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let (mesh, _) = self.mesh.as_ref().ok_or(CommandRejection::NotMember)?;
+        let credential = signed.verify(*mesh);
+        let credential =
+            credential.map_err(|error| CommandRejection::Untrusted(error.to_string()))?;
+        match self.credentials.add(credential) {
+            true => Ok(self.pause_revoked()),
+            false => Err(CommandRejection::Credential),
+        }
+    }
+
+    /// Panics if the state contradicts itself: see [`assertion`].
+    fn check_invariants(&self) {
+        let holder_and_group = |permit: &Permit| {
+            (permit.node, permit.group().filter(|_| self.level >= Level::FOURTH).cloned())
+        };
+        let holders = self.permits.values().map(holder_and_group).collect_set();
+        let is_beside_maintenance = |(node, group): &(NodeId, Option<_>)| {
+            group.is_some() && holders.contains(&(*node, None))
+        };
+        let is_sound =
+            holders.len() == self.permits.len() && !holders.iter().any(is_beside_maintenance);
+        assertion::invariant(is_sound, || {
+            format!(
+                "a node has two permits in one group at entry {}: {:?}",
+                self.applied, self.permits
+            )
+        });
+    }
+
+    /// Returns the index of the last applied entry.
+    pub fn applied(&self) -> LogIndex {
+        self.applied
+    }
+
+    /// Returns the id and the name of the mesh, once it is founded.
+    pub fn mesh(&self) -> Option<(MeshId, &MeshName)> {
+        self.mesh.as_ref().map(|(id, name)| (*id, name))
+    }
+
+    /// Returns the members.
+    pub fn members(&self) -> &BTreeMap<NodeId, Member> {
+        &self.members
+    }
+
+    /// Returns the former members. If one held a permit, it stays in D until a person states that it is fenced.
+    pub fn removed(&self) -> &BTreeMap<NodeId, Member> {
+        &self.removed
+    }
+
+    /// Returns the voters of the consensus, as the log last set them.
+    pub fn voters(&self) -> &VoterSet {
+        &self.voters
+    }
+
+    /// Returns the groups.
+    pub fn groups(&self) -> &BTreeMap<GroupName, Group> {
+        &self.groups
+    }
+
+    /// Returns the releases that can be rolled out.
+    pub fn releases(&self) -> &BTreeMap<ReleaseId, RegisteredRelease> {
+        &self.releases
+    }
+
+    /// Returns the credentials of the keys that have signed releases, and of those that were announced.
+    pub fn credentials(&self) -> &KnownCredentials {
+        &self.credentials
+    }
+
+    /// Returns the open permits.
+    pub fn permits(&self) -> &BTreeMap<PermitId, Permit> {
+        &self.permits
+    }
+
+    /// Returns the audit log of people's and the coordinator's actions.
+    pub fn audit(&self) -> &AuditLog {
+        &self.audit
+    }
+}

@@ -1,0 +1,166 @@
+//! Orders of a key that may only deploy, about the rollouts that it has ordered (rule Own work of `docs/safety.md`).
+
+use crate::cluster::ClusterState;
+use crate::cluster::command::RolloutOperation;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::rollout::RolloutPhase;
+use crate::cluster::signed_command::VerifiedCommand;
+use baton_base::id::{GroupName, KeyName, RolloutId};
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::UnixTime;
+use baton_mesh::trust::credential::{Credential, Permission};
+
+/// Order about a rollout, given when that was in this stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RolloutOperationRequest<'a> {
+    pub(super) group: &'a GroupName,
+    pub(super) rollout: RolloutId,
+    pub(super) stage: usize,
+    pub(super) order: RolloutOperation,
+}
+
+/// Reason why a key that deploys may not do something else.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeyRejection {
+    /// The key lacks a permission.
+    #[error(
+        "the key {key} lacks the right \"{permission}\" in {group}. To make a key that has it: baton key new NAME --service SERVICE --deploy {group}{}",
+        option_for(*.permission)
+    )]
+    MissingPermission {
+        /// Name of the key.
+        key: KeyName,
+        /// Permission that is missing.
+        permission: Permission,
+        /// Group in which it is missing.
+        group: GroupName,
+    },
+    /// No permission covers the order.
+    #[error("only a person who manages the group can pause or resume a rollout")]
+    NeedsOperator,
+    /// Another key has ordered the rollout.
+    #[error("the key {0} has not ordered rollout {1}, and can only steer its own rollouts")]
+    OtherOwner(KeyName, RolloutId),
+    /// A person has paused the rollout.
+    #[error(
+        "a person has paused rollout {0}, so only a person who manages the group can go on with it or end it"
+    )]
+    PausedByAdmin(RolloutId),
+    /// An abort would leave servers on the release that they are to leave.
+    #[error("rollout {0} goes back, and only a person who manages the group can stop that")]
+    RollingBack(RolloutId),
+    /// A promotion would pass something else than an approval.
+    #[error(
+        "rollout {0} awaits no approval, and a key passes nothing else. To see what it waits for: baton rollout show -g {1}"
+    )]
+    NotAwaitingApproval(RolloutId, GroupName),
+}
+
+/// Returns the option of `baton key new` for a permission, with a space before it. Each new key may build and roll back.
+fn option_for(permission: Permission) -> String {
+    match permission {
+        Permission::Rollback | Permission::Build => String::new(),
+        Permission::Promote | Permission::Logs | Permission::Dockerfile => {
+            format!(" --{permission}")
+        }
+    }
+}
+
+/// Checks that a key has a permission in a group.
+///
+/// # Errors
+/// It has not.
+pub fn check_permission(
+    key: &Credential,
+    permission: Permission,
+    group: &GroupName,
+) -> Result<(), KeyRejection> {
+    let lacks = || KeyRejection::MissingPermission {
+        key: key.name.clone(),
+        permission,
+        group: group.clone(),
+    };
+    key.rights.permits(permission, group).then_some(()).ok_or_else(lacks)
+}
+
+impl ClusterState {
+    /// Checks that a key is an operator of the group, or may give this order about its own rollout.
+    pub(super) fn check_owner(
+        &self,
+        now: UnixTime,
+        operator: Option<&Credential>,
+        request: RolloutOperationRequest<'_>,
+    ) -> Result<(), CommandRejection> {
+        let deployer =
+            operator.filter(|key| !self.credentials.newest(key).rights.permissions.is_empty());
+        match (self.check_operator(now, operator, Some(request.group)), deployer) {
+            (Err(CommandRejection::MissingRight { .. }), Some(key)) => self
+                .check_own_rollout(key, request)
+                .map_err(|reason| CommandRejection::InvalidState(reason.to_string())),
+            (result, _) => result,
+        }
+    }
+
+    /// Checks an order by the permissions of its key alone.
+    pub fn check_own_rollout(
+        &self,
+        key: &Credential,
+        RolloutOperationRequest { group, rollout: id, stage, order }: RolloutOperationRequest<'_>,
+    ) -> Result<(), KeyRejection> {
+        let key = self.credentials.newest(key);
+        let permission = match order {
+            RolloutOperation::Abort | RolloutOperation::Rollback => Permission::Rollback,
+            RolloutOperation::Promote => Permission::Promote,
+            RolloutOperation::Pause | RolloutOperation::Resume => {
+                return Err(KeyRejection::NeedsOperator);
+            }
+        };
+        check_permission(key, permission, group)?;
+        let mut rollouts = self.groups.get(group).into_iter().flat_map(|group| &group.rollouts);
+        let own = rollouts.find(|rollout| rollout.id == id && rollout.owner == Some(key.key));
+        let rollout = own.ok_or_else(|| KeyRejection::OtherOwner(key.name.clone(), id))?;
+        let is_passed = rollout.approved || stage < rollout.stage;
+        match order {
+            _ if mutant::active(Mutant::KeyPassesAnything) => Ok(()),
+            _ if matches!(rollout.phase, RolloutPhase::Paused { ordered: true, .. }) => {
+                Err(KeyRejection::PausedByAdmin(id))
+            }
+            RolloutOperation::Abort | RolloutOperation::Promote if rollout.is_rolling_back() => {
+                Err(KeyRejection::RollingBack(id))
+            }
+            RolloutOperation::Promote if !is_passed && !rollout.awaits_approval() => {
+                Err(KeyRejection::NotAwaitingApproval(id, group.clone()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether the key of a command may give every order about a group.
+    pub(super) fn is_by_operator(&self, verified: &VerifiedCommand, group: &GroupName) -> bool {
+        self.check_operator(verified.at, verified.operator.as_ref(), Some(group)).is_ok()
+    }
+
+    /// Gives the approval that a stage awaits. Unlike a promotion, this begins no new attempt, so the error guard keeps what it has seen.
+    pub(super) fn approve(
+        &mut self,
+        name: &GroupName,
+        (id, stage): (RolloutId, usize),
+        now: UnixTime,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let (group, rollout) = (self.group(name)?, self.active(name)?);
+        if rollout.id != id {
+            return Err(rollout.conflict());
+        }
+        if rollout.approved || rollout.stage != stage {
+            return Ok(vec![ClusterEvent::RolloutChanged(id)]);
+        }
+        if let Some(window) = group.freeze_for(rollout.release, now).filter(|_| !rollout.urgent) {
+            return Err(CommandRejection::Frozen { group: name.clone(), window });
+        }
+        let rollout = self.active_mut(name)?;
+        (rollout.phase, rollout.approved) = (RolloutPhase::Forward, true);
+        let group = self.group_mut(name)?;
+        group.generation = group.generation.next();
+        Ok(vec![ClusterEvent::RolloutChanged(id), ClusterEvent::GroupChanged(name.clone())])
+    }
+}

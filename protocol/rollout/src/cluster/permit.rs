@@ -1,0 +1,146 @@
+//! Permit: the right of one node to take services out of action.
+
+use core::fmt;
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::maintenance::Maintenance;
+use crate::cluster::task::TaskRun;
+use baton_base::id::{GroupName, Incarnation, NodeId, Nonce, PermitId, ReleaseId, RolloutId};
+
+/// Open permit. Closed permits are deleted. An id is never used again, because it contains a log index.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permit {
+    /// Unique id.
+    pub id: PermitId,
+    /// Node that holds the permit.
+    pub node: NodeId,
+    /// Groups that counted the holder when it was removed, or became absent. The holder stays in their D.
+    pub also_in: BTreeSet<GroupName>,
+    /// Purpose of the permit.
+    pub purpose: PermitPurpose,
+    /// Progress of the permit.
+    pub phase: PermitPhase,
+}
+
+/// Purpose of a permit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PermitPurpose {
+    /// Update, restart or repair of one service, as a step of a rollout.
+    Rollout(RolloutStep),
+    /// Maintenance of the whole server, by order of a person.
+    Maintenance(Maintenance),
+    /// Task of a rollout. The service of the server goes on.
+    Task(TaskRun),
+}
+
+/// Step of a rollout on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutStep {
+    /// Rollout that the permit belongs to.
+    pub rollout: RolloutId,
+    /// Group whose service may be taken down.
+    pub group: GroupName,
+    /// Release that the holder must run when the permit closes. A rollback changes it.
+    pub release: ReleaseId,
+    /// Reason for which the permit was granted.
+    pub kind: PermitKind,
+    /// Whether the holder only starts `release` as green, and leaves the traffic where it is.
+    pub prepares: bool,
+    /// Error that the holder reported when it failed on `release`.
+    pub failure: Option<String>,
+}
+
+/// Reason for which a permit was granted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum PermitKind {
+    /// Update or restart of an available holder, within the cap.
+    Restart,
+    /// Step that takes nothing away: the holder is proven to serve nobody, or only switches files.
+    Repair,
+}
+
+impl fmt::Display for PermitKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// Progress of a permit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PermitPhase {
+    /// Permit that counts against the cap, while the holder may not take its service down yet.
+    Granted,
+    /// Permit whose holder may act, in this incarnation, if it saw the committed `Begin` with this nonce in time.
+    Begun {
+        /// Incarnation of the holder.
+        incarnation: Incarnation,
+        /// Number of its request.
+        nonce: Nonce,
+    },
+}
+
+impl Permit {
+    /// Returns whether `Begin` was committed, so that the service may be down.
+    pub fn has_begun(&self) -> bool {
+        matches!(self.phase, PermitPhase::Begun { .. })
+    }
+
+    /// Returns the step of a rollout that the permit is for; `None` for other purposes.
+    pub fn step(&self) -> Option<&RolloutStep> {
+        match &self.purpose {
+            PermitPurpose::Rollout(step) => Some(step),
+            PermitPurpose::Maintenance(_) | PermitPurpose::Task(_) => None,
+        }
+    }
+
+    pub(super) fn step_mut(&mut self) -> Option<&mut RolloutStep> {
+        match &mut self.purpose {
+            PermitPurpose::Rollout(step) => Some(step),
+            PermitPurpose::Maintenance(_) | PermitPurpose::Task(_) => None,
+        }
+    }
+
+    /// Returns the maintenance that the permit is for; `None` for other purposes.
+    pub fn maintenance(&self) -> Option<&Maintenance> {
+        match &self.purpose {
+            PermitPurpose::Maintenance(maintenance) => Some(maintenance),
+            PermitPurpose::Rollout(_) | PermitPurpose::Task(_) => None,
+        }
+    }
+
+    /// Returns the task that the permit is for; `None` for other purposes.
+    pub fn task(&self) -> Option<&TaskRun> {
+        match &self.purpose {
+            PermitPurpose::Task(task) => Some(task),
+            PermitPurpose::Rollout(_) | PermitPurpose::Maintenance(_) => None,
+        }
+    }
+
+    /// Returns the group of the permit's step or task; `None` for maintenance, which concerns the whole server.
+    pub fn group(&self) -> Option<&GroupName> {
+        match &self.purpose {
+            PermitPurpose::Rollout(step) => Some(&step.group),
+            PermitPurpose::Task(task) => Some(&task.group),
+            PermitPurpose::Maintenance(_) => None,
+        }
+    }
+
+    /// Returns whether the permit belongs to `rollout`.
+    pub fn belongs_to(&self, rollout: RolloutId) -> bool {
+        self.step().is_some_and(|step| step.rollout == rollout)
+    }
+
+    /// Returns whether the permit is for the service of `group`.
+    pub fn is_for_group(&self, group: &GroupName) -> bool {
+        self.step().is_some_and(|step| step.group == *group)
+    }
+
+    /// Returns the error with which the holder failed on its release.
+    pub fn failure(&self) -> Option<&str> {
+        self.step()?.failure.as_deref()
+    }
+}

@@ -1,0 +1,420 @@
+//! Policy of a group: how many members may be down, and how a rollout proceeds.
+
+use core::fmt;
+use core::str::FromStr;
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::absence::AbsentAfter;
+use crate::cluster::freeze::FreezeWindow;
+use crate::cluster::zones::ZonePolicy;
+use crate::serde_readable;
+use baton_base::codec::Field;
+use baton_base::id::{GateName, ServiceName};
+use baton_spec::time_zone::TimeZone;
+
+/// Rules for activating releases on a group. The policy is in the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    /// Number of members that may be out of service at once.
+    pub max_unavailable: Cap,
+    /// Time for which a service must be ready before it counts as available.
+    pub min_healthy: Duration,
+    /// Whether `min_healthy` may be zero. The first successful probe is then enough.
+    pub allow_unproven: bool,
+    /// Way in which a new release reaches the users.
+    pub strategy: RolloutStrategy,
+    /// Growing percentages of the members, and for canaries also of the users, ending with 100. The rollout soaks after
+    /// each stage. The number of nodes in a stage is rounded up, and is at least one.
+    pub stages: Vec<u8>,
+    /// Time for which all updated members must stay healthy after each stage except the last.
+    pub soak: Duration,
+    /// Time for which blue keeps running after a switch to green.
+    pub keep: Duration,
+    /// Gates that the release must pass after each stage except the last.
+    pub gates: Vec<GateName>,
+    /// Reaction to a failed node or gate.
+    pub on_failure: OnFailure,
+    /// Times at which no rollout of a new release begins, and no next stage.
+    pub freeze: Vec<FreezeWindow>,
+    /// Time zone of these times, and of the schedules of jobs.
+    pub time_zone: TimeZone,
+    /// Whether the group leaves out the scheduled jobs of its releases.
+    #[serde(with = "Field::<4>")]
+    pub jobs_off: bool,
+    /// Whether failed requests neither stop a rollout nor raise an alarm.
+    #[serde(with = "Field::<4>")]
+    pub error_guard_off: bool,
+    /// Time for which a rollout stays open after its last server, and goes back by itself if the release fails.
+    #[serde(with = "Field::<4>")]
+    pub watch: Duration,
+    /// Silence after which a server that gets no users leaves the count.
+    #[serde(with = "Field::<4>")]
+    pub absent_after: AbsentAfter,
+    /// Regard for the zones of the servers.
+    #[serde(with = "Field::<5>")]
+    pub zones: ZonePolicy,
+}
+
+/// Way in which a new release reaches the users.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schemas", schemars(rename = "Strategy"))]
+pub enum RolloutStrategy {
+    /// Each updated server gets as many users as every other server.
+    #[default]
+    Rolling,
+    /// All updated servers together get only the stage's percentage of the users.
+    Canary,
+    /// The new release (green) starts beside the old one (blue) on every server. Then all users move to it at once.
+    BlueGreen,
+}
+
+/// Reaction to a node that does not get ready on a new release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum OnFailure {
+    /// Return the group to its previous release.
+    Rollback,
+    /// Stop the rollout until a person decides.
+    Pause,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Self {
+            max_unavailable: Cap::default(),
+            min_healthy: Duration::from_secs(10),
+            allow_unproven: false,
+            strategy: RolloutStrategy::default(),
+            stages: vec![100],
+            soak: Duration::ZERO,
+            keep: Duration::from_secs(15 * 60),
+            gates: Vec::new(),
+            on_failure: OnFailure::Rollback,
+            freeze: Vec::new(),
+            time_zone: TimeZone::default(),
+            jobs_off: false,
+            error_guard_off: false,
+            watch: Duration::ZERO,
+            absent_after: AbsentAfter::default(),
+            zones: ZonePolicy::default(),
+        }
+    }
+}
+
+/// Changes to a policy, as a person orders them. `None` leaves a setting as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(default, deny_unknown_fields)]
+pub struct PolicyChange {
+    /// See [`Policy`].
+    #[serde(with = "serde_readable::text")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
+    pub max_unavailable: Option<Cap>,
+    /// See [`Cap`]. A new `max_unavailable` alone does not reset this flag.
+    pub allow_half: Option<bool>,
+    /// See [`Cap`]. A new `max_unavailable` alone does not reset this flag either.
+    pub allow_downtime: Option<bool>,
+    /// See [`Policy`].
+    #[serde(with = "serde_readable::milliseconds", rename = "min_healthy_ms")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
+    pub min_healthy: Option<Duration>,
+    /// See [`Policy`].
+    pub allow_unproven: Option<bool>,
+    /// See [`Policy`].
+    pub strategy: Option<RolloutStrategy>,
+    /// See [`Policy`].
+    pub stages: Option<Vec<u8>>,
+    /// See [`Policy`].
+    #[serde(with = "serde_readable::milliseconds", rename = "soak_ms")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
+    pub soak: Option<Duration>,
+    /// See [`Policy`].
+    #[serde(with = "serde_readable::milliseconds", rename = "keep_ms")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
+    pub keep: Option<Duration>,
+    /// See [`Policy`].
+    pub gates: Option<Vec<GateName>>,
+    /// See [`Policy`].
+    pub on_failure: Option<OnFailure>,
+    /// See [`Policy`].
+    pub freeze: Option<Vec<FreezeWindow>>,
+    /// See [`Policy`].
+    pub time_zone: Option<TimeZone>,
+    /// Whether the group runs the scheduled jobs of its releases.
+    #[serde(with = "Field::<4>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<bool>"))]
+    pub jobs: Option<bool>,
+    /// Service whose releases the group takes from now on.
+    #[serde(with = "Field::<4>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<ServiceName>"))]
+    pub service: Option<ServiceName>,
+    /// Whether failed requests stop a rollout and raise an alarm.
+    #[serde(with = "Field::<4>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<bool>"))]
+    pub error_guard: Option<bool>,
+    /// Milliseconds for which a rollout is watched after its last server.
+    #[serde(with = "Field::<4>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
+    pub watch_ms: Option<u64>,
+    /// Milliseconds of silence after which a server that gets no users leaves the count; 0 for never.
+    #[serde(with = "Field::<4>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<u64>"))]
+    pub absent_after_ms: Option<u64>,
+    /// Regard for the zones of the servers.
+    #[serde(with = "Field::<5>")]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<ZonePolicy>"))]
+    pub zones: Option<ZonePolicy>,
+}
+
+impl PolicyChange {
+    /// Returns the policy that results from these changes to `before`.
+    pub fn applied_to(&self, before: &Policy) -> Policy {
+        let cap = before.max_unavailable;
+        Policy {
+            max_unavailable: Cap {
+                allow_half: self.allow_half.unwrap_or(cap.allow_half),
+                allow_downtime: self.allow_downtime.unwrap_or(cap.allow_downtime),
+                ..self.max_unavailable.unwrap_or(cap)
+            },
+            min_healthy: self.min_healthy.unwrap_or(before.min_healthy),
+            allow_unproven: self.allow_unproven.unwrap_or(before.allow_unproven),
+            strategy: self.strategy.unwrap_or(before.strategy),
+            stages: self.stages.clone().unwrap_or_else(|| before.stages.clone()),
+            soak: self.soak.unwrap_or(before.soak),
+            keep: self.keep.unwrap_or(before.keep),
+            gates: self.gates.clone().unwrap_or_else(|| before.gates.clone()),
+            on_failure: self.on_failure.unwrap_or(before.on_failure),
+            freeze: self.freeze.clone().unwrap_or_else(|| before.freeze.clone()),
+            time_zone: self.time_zone.clone().unwrap_or_else(|| before.time_zone.clone()),
+            jobs_off: self.jobs.map_or(before.jobs_off, |on| !on),
+            error_guard_off: self.error_guard.map_or(before.error_guard_off, |on| !on),
+            watch: self.watch_ms.map_or(before.watch, Duration::from_millis),
+            absent_after: self
+                .absent_after_ms
+                .map_or(before.absent_after, AbsentAfter::from_millis),
+            zones: self.zones.unwrap_or(before.zones),
+        }
+    }
+}
+
+/// Number of members of a set that may be out of service at once: a count, a percentage, or both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Default)]
+pub struct Cap {
+    /// Maximum number of members.
+    pub count: Option<u32>,
+    /// Maximum percentage of the members, rounded down.
+    pub percent: Option<u8>,
+    /// Whether half of the members or more may go.
+    pub allow_half: bool,
+    /// Whether the only member may go.
+    pub allow_downtime: bool,
+}
+
+/// Percentage that applies if no cap is set: 10 %, but at least 1 member.
+const DEFAULT_PERCENT: u32 = 10;
+
+/// Reason why a cap allows no restart. Each message names a value that would work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum CapError {
+    /// Percentage that rounds down to no member.
+    #[error(
+        "max_unavailable {percent}% of {members} rounds down to 0: nothing could ever be updated; \
+         use {enough}% or a count of 1"
+    )]
+    RoundsToZero {
+        /// Configured percentage.
+        percent: u8,
+        /// Number of members in the set.
+        members: u32,
+        /// Lowest percentage that gives 1.
+        enough: u32,
+    },
+    /// Count or percentage of 0.
+    #[error("max_unavailable 0 means that nothing could ever be updated; use 1 or more")]
+    Zero,
+    /// Half or more of the members.
+    #[error(
+        "max_unavailable {limit} of {members} is half or more of the group: at most {most} without \
+         --allow-half"
+    )]
+    Half {
+        /// Number of members that could go at once.
+        limit: u32,
+        /// Number of members in the set.
+        members: u32,
+        /// Highest number that needs no flag.
+        most: u32,
+    },
+    /// Group with a single member, where any restart is downtime.
+    #[error(
+        "the group has one server, so an update means downtime. Behind nginx or HAProxy, a new release can start beside the old \
+         one: baton group set GROUP --second-port PORT. Or, to allow the downtime: baton group set GROUP --allow-downtime{}",
+        allow_once_hint()
+    )]
+    SingleServer,
+}
+
+/// Names the consent for one rollout. The audit log has the words of refusals, so those of lower levels must stay.
+fn allow_once_hint() -> &'static str {
+    match baton_base::codec::readable_level() >= baton_base::level::Level::SIXTH {
+        true => ". To allow it once, give that option to baton deploy or baton rollback",
+        false => "",
+    }
+}
+
+impl Cap {
+    /// Returns k: the number of `members` that may be out of service at once. An empty set gives 0.
+    ///
+    /// # Errors
+    /// The cap allows nobody to go, or too many; see [`CapError`].
+    pub fn limit(&self, members: usize) -> Result<u32, CapError> {
+        let members = u32::try_from(members).unwrap_or(u32::MAX);
+        match members {
+            _ if self.count == Some(0) || self.percent == Some(0) => Err(CapError::Zero),
+            0 => Ok(0),
+            1 if self.allow_downtime => Ok(1),
+            1 => Err(CapError::SingleServer),
+            _ => self.checked_limit(members),
+        }
+    }
+
+    fn checked_limit(&self, members: u32) -> Result<u32, CapError> {
+        let limit = self.stricter_limit(members)?;
+        let half_or_more = limit.saturating_mul(2) >= members;
+        if half_or_more && limit != 1 && !self.allow_half {
+            let most = (members.saturating_sub(1) / 2).max(1);
+            return Err(CapError::Half { limit, members, most });
+        }
+        Ok(limit.min(members))
+    }
+
+    fn stricter_limit(&self, members: u32) -> Result<u32, CapError> {
+        let share = |percent: u32| {
+            u32::try_from(u64::from(members) * u64::from(percent) / 100).unwrap_or(u32::MAX)
+        };
+        let by_percent = match self.percent {
+            None => None,
+            Some(percent) => match share(u32::from(percent)) {
+                0 => {
+                    let enough = 100_u32.div_ceil(members);
+                    return Err(CapError::RoundsToZero { percent, members, enough });
+                }
+                some => Some(some),
+            },
+        };
+        match (self.count, by_percent) {
+            (Some(count), Some(share)) => Ok(count.min(share)),
+            (Some(limit), None) | (None, Some(limit)) => Ok(limit),
+            (None, None) => Ok(share(DEFAULT_PERCENT).max(1)),
+        }
+    }
+}
+
+impl fmt::Display for Cap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.count, self.percent) {
+            (Some(count), Some(percent)) => write!(f, "{count},{percent}%"),
+            (Some(count), None) => write!(f, "{count}"),
+            (None, Some(percent)) => write!(f, "{percent}%"),
+            (None, None) => write!(f, "{DEFAULT_PERCENT}%, at least 1"),
+        }
+    }
+}
+
+/// Text that is not a valid cap.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("\"{0}\" is not a max-unavailable: write a count (2), a percentage (10%) or both (2,10%)")]
+pub struct ParseCapError(String);
+
+impl FromStr for Cap {
+    type Err = ParseCapError;
+
+    fn from_str(text: &str) -> Result<Self, ParseCapError> {
+        let bad = || ParseCapError(text.to_owned());
+        let mut cap = Self::default();
+        for part in text.split(',').map(str::trim) {
+            let fresh = match part.strip_suffix('%') {
+                Some(percent) => {
+                    let percent = percent.trim().parse().ok().filter(|&percent| percent <= 100);
+                    cap.percent.replace(percent.ok_or_else(bad)?).is_none()
+                }
+                None => cap.count.replace(part.parse().map_err(|_| bad())?).is_none(),
+            };
+            if !fresh {
+                return Err(bad());
+            }
+        }
+        Ok(cap)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limit(text: &str, members: usize) -> Result<u32, CapError> {
+        text.parse::<Cap>().unwrap().limit(members)
+    }
+
+    #[test]
+    fn percentage_rounds_down_and_zero_is_an_error_with_a_suggestion() {
+        assert_eq!(limit("10%", 20), Ok(2));
+        assert_eq!(limit("10%", 29), Ok(2));
+        let error = limit("4%", 20).unwrap_err();
+        assert_eq!(error, CapError::RoundsToZero { percent: 4, members: 20, enough: 5 });
+        assert_eq!(limit("5%", 20), Ok(1));
+        assert_eq!(limit("0", 20), Err(CapError::Zero));
+    }
+
+    #[test]
+    fn stricter_of_count_and_percentage_applies() {
+        assert_eq!(limit("3,10%", 20), Ok(2));
+        assert_eq!(limit("1,10%", 20), Ok(1));
+    }
+
+    #[test]
+    fn the_default_is_a_tenth_and_at_least_one() {
+        assert_eq!(Cap::default().limit(20), Ok(2));
+        assert_eq!(Cap::default().limit(2), Ok(1));
+        assert_eq!(Cap::default().limit(19), Ok(1));
+    }
+
+    #[test]
+    fn half_of_the_group_needs_a_flag_except_one_of_two() {
+        assert_eq!(limit("1", 2), Ok(1));
+        assert_eq!(limit("2", 4), Err(CapError::Half { limit: 2, members: 4, most: 1 }));
+        let cap = Cap { allow_half: true, ..("2".parse().unwrap()) };
+        assert_eq!(cap.limit(4), Ok(2));
+        assert_eq!(limit("1", 1), Err(CapError::SingleServer));
+    }
+
+    /// Programs send these changes as JSON, and the log holds them in another format.
+    #[test]
+    fn policy_change_round_trips_through_json_and_the_log_format() {
+        let change = PolicyChange {
+            max_unavailable: Some("2,10%".parse().unwrap()),
+            min_healthy: Some(Duration::from_millis(1_500)),
+            on_failure: Some(OnFailure::Pause),
+            ..PolicyChange::default()
+        };
+        let json = r#"{"max_unavailable":"2,10%","min_healthy_ms":1500,"on_failure":"pause"}"#;
+        assert_eq!(serde_json::from_str::<PolicyChange>(json).unwrap(), change);
+        let written = serde_json::to_string(&change).unwrap();
+        assert_eq!(serde_json::from_str::<PolicyChange>(&written).unwrap(), change);
+        assert_eq!(baton_base::codec::decode(&baton_base::codec::encode(&change)), Ok(change));
+        assert!(serde_json::from_str::<PolicyChange>(r#"{"max_unavailable":"few"}"#).is_err());
+        assert!(serde_json::from_str::<PolicyChange>(r#"{"max_unavailble":"2"}"#).is_err());
+    }
+
+    #[test]
+    fn invalid_caps_are_rejected() {
+        for bad in ["", "x", "101%", "1,2", "-1", "10%,20%", "1.5"] {
+            assert!(bad.parse::<Cap>().is_err(), "{bad}");
+        }
+    }
+}

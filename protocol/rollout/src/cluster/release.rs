@@ -1,0 +1,126 @@
+//! Releases that are registered in the mesh.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::permit::Permit;
+use crate::cluster::rollout::Rollout;
+use baton_base::codec::Field;
+use baton_base::id::{KeyId, LogIndex, ReleaseId, ServiceName, Version};
+use baton_base::limits::RELEASES_PER_SERVICE;
+use baton_base::time::UnixTime;
+use baton_mesh::signed_header::SignedHeader;
+use baton_release::header::Header;
+use baton_release::trust::release::{self, ReleaseError, TrustedRelease};
+
+/// Release that can be rolled out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegisteredRelease {
+    /// Header as the publisher signed it.
+    pub signed: SignedHeader,
+    /// Decoded form of the same header.
+    pub header: Header,
+    /// Key that signed the release.
+    pub publisher: KeyId,
+    /// Log entry that registered the release.
+    pub registered_at: LogIndex,
+    /// Whether the release is older than this log, and was signed anew when the log began.
+    #[serde(with = "Field::<3>")]
+    pub is_inherited: bool,
+}
+
+impl ClusterState {
+    /// Returns the release of `service` with this version.
+    pub fn find_release(&self, service: &ServiceName, version: &Version) -> Option<ReleaseId> {
+        let same = |release: &&RegisteredRelease| {
+            release.header.service == *service && release.header.version == *version
+        };
+        self.releases.values().find(same).map(|release| release.signed.id())
+    }
+
+    pub(super) fn register(
+        &mut self,
+        signed: &SignedHeader,
+        index: LogIndex,
+        now: UnixTime,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let id = signed.id();
+        // Another key replaces that of the first signature only if this one was revoked.
+        if self.releases.get(&id).is_some_and(|known| self.check_publisher(known).is_ok()) {
+            return Ok(Vec::new());
+        }
+        let (mesh, _) = self.mesh.as_ref().ok_or(CommandRejection::NotMember)?;
+        let trusted = release::verify(signed, *mesh, &self.credentials)
+            .and_then(|trusted| trusted.check_time(now).map(|()| trusted));
+        let TrustedRelease { header, publisher } =
+            trusted.map_err(|error| CommandRejection::Untrusted(error.to_string()))?;
+        let key = publisher.key;
+        self.credentials.add(publisher);
+        if let Some(known) = self.releases.get_mut(&id) {
+            (known.signed, known.publisher) = (signed.clone(), key);
+            return Ok(Vec::new());
+        }
+        if self.find_release(&header.service, &header.version).is_some() {
+            let text = format!("{} {}", header.service, header.version);
+            return Err(CommandRejection::VersionTaken(text));
+        }
+        self.evict_oldest_if_full(&header.service)?;
+        let signed = signed.clone();
+        let release = RegisteredRelease {
+            signed,
+            header,
+            publisher: key,
+            registered_at: index,
+            is_inherited: false,
+        };
+        self.abandoned.retain(|gone| *gone != id);
+        self.releases.insert(id, release);
+        Ok(vec![ClusterEvent::ReleaseRegistered])
+    }
+
+    /// Checks that the key that signed a release may still do so.
+    ///
+    /// # Errors
+    /// The key was revoked, or its rights were reduced.
+    pub fn check_publisher(&self, release: &RegisteredRelease) -> Result<(), ReleaseError> {
+        let known = self.credentials.get(release.publisher);
+        known.map_or(Ok(()), |known| release::check(known, &release.header.service))
+    }
+
+    /// Deletes the oldest unused release of `service` if the limit is reached, to make room for one more.
+    fn evict_oldest_if_full(&mut self, service: &ServiceName) -> Result<(), CommandRejection> {
+        let of_service = || self.releases.iter().filter(|(_, it)| it.header.service == *service);
+        if of_service().count() < RELEASES_PER_SERVICE {
+            return Ok(());
+        }
+        let unused = of_service().filter(|(id, _)| !self.is_used(**id));
+        let oldest = unused.min_by_key(|(_, release)| release.registered_at).map(|(id, _)| *id);
+        let oldest = oldest.ok_or_else(|| {
+            CommandRejection::Limit(format!("{service} has {RELEASES_PER_SERVICE} releases in use"))
+        })?;
+        self.releases.remove(&oldest);
+        for group in self.groups.values_mut() {
+            group.completed.retain(|release| *release != oldest);
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_used(&self, release: ReleaseId) -> bool {
+        let by_group = self.groups.values().any(|group| {
+            let is_needed =
+                |rollout: &Rollout| rollout.release == release || rollout.previous == Some(release);
+            group.stable == Some(release)
+                || group.followed == Some(release)
+                || group.active().is_some_and(is_needed)
+                || group.members.values().any(|member| member.running == Some(release))
+        });
+        let of_permit = |permit: &Permit| {
+            let step = permit.step().map(|step| step.release);
+            step.or_else(|| permit.task().map(|task| task.release))
+        };
+        by_group
+            || self.open_runs().any(|(_, run)| run.release == release)
+            || self.permits.values().any(|permit| of_permit(permit) == Some(release))
+    }
+}

@@ -1,0 +1,208 @@
+//! Orders that repeat the goal of the rollout under way (rule Repetition of `docs/safety.md`).
+//!
+//! People repeat a command after Ctrl-C or a lost connection, and cannot know how far the first one has come. The log decides what the
+//! second order means, because only there the two have a certain sequence.
+
+use crate::cluster::ClusterState;
+use crate::cluster::command::{ClusterCommand, NewRollout, RolloutDirection, RolloutOperation};
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::{Group, GroupMember};
+use crate::cluster::observations::GuardResult;
+use crate::cluster::rollout::{Rollout, RolloutPhase};
+use crate::cluster::rollout_lifecycle::begin_attempt;
+use crate::cluster::settings::SettingsCommand;
+use crate::cluster::settings::revision::SettingsActivation;
+use crate::cluster::signed_command::VerifiedCommand;
+use crate::cluster::task::TaskOutcome;
+use baton_base::id::{GroupName, NodeId, RolloutId};
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::UnixTime;
+
+/// Meaning of an order whose goal the rollout under way has already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepeatAction {
+    /// The rollout goes on as it is, and the person waits for it.
+    Follow(RolloutId),
+    /// The rollout has failed, and is tried again: the person may have mended the cause.
+    Retry(RolloutId),
+}
+
+impl Group {
+    /// Returns whether the rollout under way was ordered as a return to an earlier release.
+    pub fn is_requested_rollback(&self) -> bool {
+        self.active().is_some_and(|rollout| {
+            self.stable != Some(rollout.release) && self.completed.contains(&rollout.release)
+        })
+    }
+
+    /// Returns whether the rollout under way is a further attempt at its release.
+    pub fn is_retrying(&self) -> bool {
+        let before = self.rollouts.iter().rev().nth(1).filter(|rollout| !rollout.is_settled());
+        self.active().is_some_and(|rollout| {
+            rollout.resumed > 0 || before.is_some_and(|before| before.release == rollout.release)
+        })
+    }
+
+    /// Returns whether no setting has changed since a rollout began.
+    fn has_newest_settings(&self, rollout: &Rollout) -> bool {
+        rollout.settings.as_ref().map_or(self.settings.in_force, |step| step.to)
+            == self.settings.newest
+    }
+
+    /// Returns whether a restart has passed a server whose configuration has changed again since.
+    fn has_outdated_restart(&self, only: Option<NodeId>) -> bool {
+        let is_outdated =
+            |member: &GroupMember| member.running.is_some() && member.outdated.is_some();
+        let mut members = self.members.iter();
+        members.any(|(node, member)| only.is_none_or(|only| only == *node) && is_outdated(member))
+    }
+}
+
+impl ClusterState {
+    /// Returns what a command means for the rollout under way; `None` if the command has another goal.
+    pub fn repeat_action(&self, command: &ClusterCommand) -> Option<RepeatAction> {
+        let active = |name: &GroupName| {
+            let group = self.groups.get(name)?;
+            Some((group, group.active().filter(|rollout| !rollout.catches_up)?))
+        };
+        let (rollout, follows) = match command {
+            ClusterCommand::CreateRollout(new) => {
+                let (group, rollout) = active(&new.group)?;
+                return self.repeated_deployment(group, rollout, new);
+            }
+            ClusterCommand::Restart { group, only, .. } => {
+                let (group, rollout) = active(group)?;
+                let has_same_goal = rollout.restart
+                    && rollout.only == *only
+                    && (only.is_some() || group.has_newest_settings(rollout));
+                (rollout, has_same_goal && !group.has_outdated_restart(*only))
+            }
+            // The node has dropped the values that the group has already.
+            ClusterCommand::Settings(SettingsCommand::Change(change)) => {
+                let (group, rollout) = active(&change.group)?;
+                let is_empty = change.vars.is_empty()
+                    && change.variables.is_empty()
+                    && change.restores.is_none();
+                let has_same_goal = match change.activation {
+                    SettingsActivation::Now => true,
+                    SettingsActivation::Unguarded => rollout.skips_guard,
+                    SettingsActivation::Deferred => false,
+                };
+                (
+                    rollout,
+                    is_empty
+                        && has_same_goal
+                        && rollout.is_settings_only()
+                        && group.has_newest_settings(rollout),
+                )
+            }
+            ClusterCommand::Steer { group, rollout: id, order, .. } => {
+                let (group, rollout) = active(group).filter(|(_, rollout)| rollout.id == *id)?;
+                let follows = match order {
+                    RolloutOperation::Rollback => {
+                        rollout.is_rolling_back()
+                            || (group.is_requested_rollback()
+                                && !mutant::active(Mutant::RollbackReversed))
+                    }
+                    RolloutOperation::Resume => rollout.resumed > 0 && rollout.may_start(),
+                    RolloutOperation::Pause
+                    | RolloutOperation::Promote
+                    | RolloutOperation::Abort => false,
+                };
+                (rollout, follows)
+            }
+            ClusterCommand::SettleTask { group, rollout: id, task, is_done, .. } => {
+                let (_, rollout) = active(group).filter(|(_, rollout)| rollout.id == *id)?;
+                let task = rollout.tasks.iter().find(|known| known.title.name == *task)?;
+                let goal = is_done.then_some(TaskOutcome::Succeeded);
+                (rollout, task.permit.is_some() && task.outcome == goal)
+            }
+            _ => return None,
+        };
+        follows.then_some(RepeatAction::Follow(rollout.id))
+    }
+
+    fn repeated_deployment(
+        &self,
+        group: &Group,
+        rollout: &Rollout,
+        new: &NewRollout,
+    ) -> Option<RepeatAction> {
+        // A follower tries no release twice. A return to an earlier release takes no new settings.
+        let has_same_goal = rollout.release == new.release
+            && new.direction != RolloutDirection::Once
+            && (group.is_requested_rollback() || group.has_newest_settings(rollout))
+            && self.conflicting_rollout(group, Some(new.release)).is_some();
+        // Only a person who says so overrules the error guard.
+        let failed_guard = !new.skips_guard
+            && !rollout.skips_guard
+            && rollout.findings.errors.is_some_and(|errors| errors.result == GuardResult::Failed);
+        // Apart from a first release, a blocked rollout waits for the end of a failure that no retry mends.
+        let has_failed = self.awaits_fix(group)
+            && !rollout.is_rolling_back()
+            && (!rollout.may_start() || group.stable.is_none());
+        if has_same_goal && has_failed && !failed_guard {
+            return Some(RepeatAction::Retry(rollout.id));
+        }
+        (has_same_goal && (rollout.skips_guard || !new.skips_guard))
+            .then_some(RepeatAction::Follow(rollout.id))
+    }
+
+    /// Applies an order that repeats the goal of a rollout. The answer names that rollout, as the first one did.
+    pub(super) fn apply_repeat(
+        &mut self,
+        repetition: RepeatAction,
+        verified: &VerifiedCommand,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let (RepeatAction::Follow(id) | RepeatAction::Retry(id)) = repetition;
+        let mut events = vec![ClusterEvent::RolloutChanged(id)];
+        let ClusterCommand::CreateRollout(new) = &verified.command else { return Ok(events) };
+        // An order that was given before the failure is no reason to run a task again.
+        let has_seen_failure = self.group(&new.group)?.generation == new.expected;
+        match repetition {
+            RepeatAction::Retry(_) if !has_seen_failure => {
+                return Err(CommandRejection::Stale(self.group(&new.group)?.generation));
+            }
+            RepeatAction::Retry(_) => events.extend(self.retry(id, new, verified.at)?),
+            RepeatAction::Follow(_) if !new.allow_downtime => return Ok(events),
+            RepeatAction::Follow(_) => {}
+        }
+        let rollout = self.active_mut(&new.group)?;
+        if new.allow_downtime {
+            rollout.limits.allow_downtime = true;
+            // The reason of the block would go on asking for this consent.
+            if matches!(rollout.phase, RolloutPhase::Blocked { .. }) && !rollout.findings.has_failed
+            {
+                rollout.phase = RolloutPhase::running(rollout.rollback_reason().cloned());
+            }
+        }
+        let group = self.group_mut(&new.group)?;
+        group.generation = group.generation.next();
+        events.push(ClusterEvent::GroupChanged(new.group.clone()));
+        Ok(events)
+    }
+
+    fn retry(
+        &mut self,
+        id: RolloutId,
+        new: &NewRollout,
+        now: UnixTime,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let group = self.group(&new.group)?;
+        self.check_active_publisher(group)
+            .map_err(|error| CommandRejection::Untrusted(error.to_string()))?;
+        let is_urgent =
+            new.direction == RolloutDirection::Urgent || self.active(&new.group)?.urgent;
+        if let Some(window) = group.freeze_for(new.release, now).filter(|_| !is_urgent) {
+            return Err(CommandRejection::Frozen { group: new.group.clone(), window });
+        }
+        let rollout = self.active_mut(&new.group)?;
+        for task in &mut rollout.tasks {
+            task.outcome.take_if(|outcome| matches!(outcome, TaskOutcome::Failed { .. }));
+        }
+        (rollout.urgent, rollout.promoted) = (is_urgent, false);
+        rollout.skips_guard |= new.skips_guard;
+        begin_attempt(rollout);
+        Ok(self.retry_failed_permits(&new.group, id))
+    }
+}

@@ -1,0 +1,211 @@
+//! Rollout: the activation of one release on one group.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::blue_green::SwitchStep;
+use crate::cluster::event::CommandRejection;
+use crate::cluster::observations::RolloutObservations;
+use crate::cluster::rollback::RollbackLimits;
+use crate::cluster::settings::SettingsTransition;
+use crate::cluster::task::RolloutTask;
+use crate::legacy_text;
+use baton_base::codec::Field;
+use baton_base::id::{GroupName, KeyId, LogIndex, NodeId, ReleaseId, RolloutId};
+use baton_base::time::UnixTime;
+
+/// Kind of the reason for which a rollout is paused or blocked, as far as anything depends on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HoldReason {
+    /// The next step awaits an approval.
+    Approval,
+    /// Most servers fail their probe.
+    SharedFailure,
+    /// A page fails on old and new instances alike.
+    SharedPage,
+    /// A server is not ready on the previous release either.
+    IncompleteRollback,
+    /// Any other failure or obstacle.
+    Other,
+}
+
+/// Rollout that is under way or has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollout {
+    /// Unique id.
+    pub id: RolloutId,
+    /// Group that is updated.
+    pub group: GroupName,
+    /// Release that the rollout installs.
+    pub release: ReleaseId,
+    /// Release that a rollback returns to.
+    pub previous: Option<ReleaseId>,
+    /// Current state.
+    pub phase: RolloutPhase,
+    /// Index of the current stage in the policy's stages.
+    pub stage: usize,
+    /// Step of a blue-green rollout; `None` for other strategies.
+    pub switch: Option<SwitchStep>,
+    /// Whether a person has ordered the next stage.
+    pub promoted: bool,
+    /// Members that failed on `release`, with their errors.
+    pub failed: BTreeMap<NodeId, String>,
+    /// Number of times that a person resumed the rollout. Each time, members that have given up try again.
+    pub resumed: u32,
+    /// Person who asked for the rollout.
+    pub person: String,
+    /// Node and request number that created the rollout. A repeated request finds the rollout by them.
+    pub origin: (NodeId, u64),
+    /// Start, by the leader's wall clock.
+    pub created_at: UnixTime,
+    /// End, by the leader's wall clock.
+    pub ended_at: Option<UnixTime>,
+    /// Whether the rollout restarts services on the release that they already run.
+    pub restart: bool,
+    /// Whether the rollout ignores freeze windows.
+    pub urgent: bool,
+    /// Tasks of the release, in order.
+    pub tasks: Vec<RolloutTask>,
+    /// Whether the error guard leaves this rollout alone.
+    #[serde(with = "Field::<4>")]
+    pub skips_guard: bool,
+    /// Entry at which the rollout was last resumed.
+    #[serde(with = "Field::<4>")]
+    pub resumed_at: LogIndex,
+    /// Findings of the leader.
+    #[serde(with = "Field::<4>")]
+    pub findings: RolloutObservations,
+    /// Limits that a person has set for the way back. From the sixth level on, the consent to downtime holds in both directions.
+    #[serde(with = "Field::<4>")]
+    pub limits: RollbackLimits,
+    /// Correction that has ended this rollout.
+    #[serde(with = "Field::<4>")]
+    pub replaced_by: Option<ReleaseId>,
+    /// Whether the leader has begun the rollout for stale servers. Any deployment or rollback replaces it.
+    #[serde(with = "Field::<4>")]
+    pub catches_up: bool,
+    /// New settings that the rollout brings.
+    #[serde(with = "Field::<4>")]
+    pub settings: Option<SettingsTransition>,
+    /// Only member that a restart is for.
+    #[serde(with = "Field::<6>")]
+    pub only: Option<NodeId>,
+    /// Key that has ordered the deployment.
+    #[serde(with = "Field::<6>")]
+    pub owner: Option<KeyId>,
+    /// Whether that key has given the approval for the next stage. Any pause takes it back.
+    #[serde(with = "Field::<6>")]
+    pub approved: bool,
+    /// Kind of the last reason to pause or block. Below the sixth level, only the words of that reason tell it.
+    #[serde(with = "Field::<6>")]
+    pub last_hold: Option<HoldReason>,
+    /// Times that a server has gone back for a comparison.
+    #[serde(with = "Field::<6>")]
+    pub controls: u8,
+}
+
+/// State of a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutPhase {
+    /// Permits for `release` are granted.
+    Forward,
+    /// An obstacle blocks the rollout. The rollout continues by itself when the obstacle is gone.
+    Blocked {
+        /// Obstacle, and how to remove it.
+        reason: String,
+        /// Reason of the rollback, if the rollout is rolling back.
+        back: Option<String>,
+    },
+    /// The rollout waits for a person.
+    Paused {
+        /// Reason of the pause, and what to do.
+        reason: String,
+        /// Reason of the rollback, if the rollout was rolling back.
+        back: Option<String>,
+        /// Whether a person ordered the pause. Nothing is wrong in that case.
+        ordered: bool,
+    },
+    /// Permits for `previous` are granted.
+    RollingBack {
+        /// Reason of the rollback.
+        reason: String,
+    },
+    /// Every member runs `release`.
+    Done,
+    /// Every member runs `previous` again.
+    RolledBack {
+        /// Reason of the rollback.
+        reason: String,
+    },
+    /// A person stopped the rollout where it was, or a correction replaced it.
+    Aborted,
+}
+
+impl RolloutPhase {
+    /// Returns the phase of a rollout that proceeds: back if `back` gives a reason, forward otherwise.
+    pub fn running(back: Option<String>) -> Self {
+        back.map_or(Self::Forward, |reason| Self::RollingBack { reason })
+    }
+
+    /// Returns whether the rollout has ended.
+    pub fn is_over(&self) -> bool {
+        matches!(self, Self::Done | Self::RolledBack { .. } | Self::Aborted)
+    }
+}
+
+impl Rollout {
+    /// Returns the refusal of an order that this rollout stands in the way of.
+    pub fn conflict(&self) -> CommandRejection {
+        CommandRejection::Conflict { rollout: self.id, group: self.group.clone() }
+    }
+
+    /// Returns the reason of the rollback, if the rollout is rolling back, or was when it was paused or ended.
+    pub fn rollback_reason(&self) -> Option<&String> {
+        match &self.phase {
+            RolloutPhase::RollingBack { reason } | RolloutPhase::RolledBack { reason } => {
+                Some(reason)
+            }
+            RolloutPhase::Paused { back, .. } | RolloutPhase::Blocked { back, .. } => back.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the rollout is rolling back, or was when it was paused or ended.
+    pub fn is_rolling_back(&self) -> bool {
+        self.rollback_reason().is_some()
+    }
+
+    /// Returns whether holders that have not begun yet may begin.
+    pub fn may_start(&self) -> bool {
+        !self.phase.is_over() && !matches!(self.phase, RolloutPhase::Paused { .. })
+    }
+
+    /// Returns whether the soak is over and the gates have passed, and only an approval is missing.
+    pub fn awaits_approval(&self) -> bool {
+        matches!(&self.phase, RolloutPhase::Paused { ordered: false, back: None, .. })
+            && self.hold_reason() == Some(HoldReason::Approval)
+    }
+
+    /// Returns why the rollout is paused or blocked, if it is.
+    pub fn hold_reason(&self) -> Option<HoldReason> {
+        let (RolloutPhase::Paused { reason, .. } | RolloutPhase::Blocked { reason, .. }) =
+            &self.phase
+        else {
+            return None;
+        };
+        Some(self.last_hold.unwrap_or_else(|| legacy_text::parse_hold_reason(reason)))
+    }
+
+    pub(super) fn pause(&mut self, reason: &str, is_manual: bool) {
+        let (reason, back) = (reason.to_owned(), self.rollback_reason().cloned());
+        self.phase = RolloutPhase::Paused { reason, back, ordered: is_manual };
+        self.approved = false;
+        self.last_hold = self.last_hold.and(Some(HoldReason::Other));
+    }
+
+    /// Returns the release that the members run at the end, if the rollout keeps its direction.
+    pub fn target(&self) -> Option<ReleaseId> {
+        if self.is_rolling_back() { self.previous } else { Some(self.release) }
+    }
+}

@@ -1,0 +1,796 @@
+//! Life cycle of rollouts: creation, verdicts, orders of people and end.
+
+use crate::cluster::ClusterState;
+use crate::cluster::command::{
+    ClusterCommand, Decision, NewRollout, RolloutDirection, RolloutOperation, RolloutVerdict,
+};
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::{Group, MemberState};
+use crate::cluster::observations::{GuardResult, RolloutObservations};
+use crate::cluster::permit::Permit;
+use crate::cluster::release::RegisteredRelease;
+use crate::cluster::rollback::RollbackLimits;
+use crate::cluster::rollout::HoldReason;
+use crate::cluster::rollout::{Rollout, RolloutPhase};
+use crate::cluster::signed_command::VerifiedCommand;
+use crate::cluster::task::TaskOutcome;
+use baton_base::id::{Generation, GroupName, LogIndex, NodeId, ReleaseId, RolloutId, ServiceName};
+use baton_base::level::Level;
+use baton_base::limits::ROLLOUT_HISTORY;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::UnixTime;
+use baton_release::trust::release::ReleaseError;
+
+/// Order to restart a group, or one of its members.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GroupRestartRequest<'a> {
+    pub(super) group: &'a GroupName,
+    pub(super) expected: Generation,
+    pub(super) person: &'a str,
+    pub(super) only: Option<NodeId>,
+}
+
+impl ClusterState {
+    pub(super) fn create_rollout(
+        &mut self,
+        index: LogIndex,
+        verified: &VerifiedCommand,
+        new: &NewRollout,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let origin = (verified.by, verified.request);
+        let group = self.group(&new.group)?;
+        // Any server may order its own restart, which corrects nothing.
+        let conflicting = match verified.command {
+            ClusterCommand::CreateRollout(_) | ClusterCommand::Settings(_) => {
+                self.conflicting_rollout(group, Some(new.release))
+            }
+            _ => group.active(),
+        };
+        if let Some(active) = conflicting {
+            // The answer to the first request was lost, and the node repeats the request. It gets the same rollout.
+            return if active.origin == origin {
+                Ok(vec![ClusterEvent::RolloutChanged(active.id)])
+            } else {
+                Err(active.conflict())
+            };
+        }
+        self.check_rollout(group, new, verified.at)?;
+        let id = RolloutId(index);
+        let header = self.releases.get(&new.release).map(|it| &it.header);
+        let titles = header.map(|header| header.tasks.as_slice()).unwrap_or_default();
+        let tasks = group.tasks_for_rollout(new.release, titles);
+        // Stages try a new release on a few servers first. They must not slow down the way back from a bad one.
+        let is_proven = group.stable.is_none() || group.completed.contains(&new.release);
+        let last_stage = group.policy.stages.len().saturating_sub(1);
+        let is_sixth_level = self.level >= Level::SIXTH;
+        let has_owner = self.level >= Level::SIXTH
+            && matches!(verified.command, ClusterCommand::CreateRollout(_));
+        let mut rollout = Rollout {
+            id,
+            group: new.group.clone(),
+            release: new.release,
+            previous: group.stable.filter(|stable| *stable != new.release),
+            phase: RolloutPhase::Forward,
+            stage: if is_proven { last_stage } else { 0 },
+            switch: group.first_switch_step(new.release),
+            promoted: false,
+            failed: std::collections::BTreeMap::new(),
+            resumed: 0,
+            person: new.person.clone(),
+            origin,
+            created_at: verified.at,
+            ended_at: None,
+            restart: false,
+            urgent: new.direction == RolloutDirection::Urgent,
+            tasks,
+            skips_guard: new.skips_guard,
+            resumed_at: LogIndex::default(),
+            findings: RolloutObservations::default(),
+            limits: RollbackLimits { max_unavailable: None, allow_downtime: new.allow_downtime },
+            replaced_by: None,
+            catches_up: false,
+            settings: None,
+            only: None,
+            owner: verified.operator.as_ref().filter(|_| has_owner).map(|operator| operator.key),
+            approved: false,
+            controls: 0,
+            last_hold: is_sixth_level.then_some(HoldReason::Other),
+        };
+        rollout.pause_for_task(None);
+        // A restart must not undo the choice of another service whose first release is still to come.
+        let is_restart = !matches!(verified.command, ClusterCommand::CreateRollout(_))
+            && group.stable == Some(new.release);
+        let keeps_service = is_restart && self.level >= Level::FOURTH;
+        let unknown = || CommandRejection::Unknown(format!("group {}", new.group));
+        let group = self.groups.get_mut(&new.group).ok_or_else(unknown)?;
+        if new.direction == RolloutDirection::Once {
+            group.followed = Some(new.release);
+        }
+        if let Some(header) = header.filter(|_| !keeps_service) {
+            group.set_service(&header.service, &self.releases);
+        }
+        if let Some(failed) = group.active_mut() {
+            (failed.phase, failed.ended_at) = (RolloutPhase::Aborted, Some(verified.at));
+            failed.replaced_by = Some(new.release);
+        }
+        group.clear_prepared();
+        group.generation = group.generation.next();
+        let last_settings = group.last_settings();
+        group.rollouts.push(rollout);
+        group.attach_pending_settings(&verified.command, last_settings);
+        if group.rollouts.len() > ROLLOUT_HISTORY {
+            group.rollouts.remove(group.least_needed_rollout());
+        }
+        let mut events = vec![ClusterEvent::RolloutChanged(id)];
+        events.extend(self.reassign_permits(&new.group));
+        Ok(events)
+    }
+
+    /// Starts a rollout of the group's stable release. The members to restart are behind until they prove ready again.
+    pub(super) fn restart(
+        &mut self,
+        index: LogIndex,
+        verified: &VerifiedCommand,
+        request: &GroupRestartRequest<'_>,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let GroupRestartRequest { group: name, expected, person, only } = *request;
+        let group = self.group(name)?;
+        // A server needs no operator to restart itself, and must not keep other groups busy by that.
+        if let Some(node) = only.filter(|node| !group.members.contains_key(node)) {
+            return Err(CommandRejection::InvalidState(format!(
+                "{} is not in group {name}",
+                self.node_name(node)
+            )));
+        }
+        // The new rollout would take over the open steps of other servers, which needs an operator.
+        let is_open = |permit: &Permit| permit.is_for_group(name) && permit.node != verified.by;
+        if only == Some(verified.by)
+            && group.active().is_none()
+            && self.permits.values().any(is_open)
+        {
+            let text =
+                format!("the last rollout of {name} has left a step open: deploy a release first");
+            return Err(CommandRejection::InvalidState(text));
+        }
+        let nothing =
+            || CommandRejection::InvalidState(format!("{name} has no release in service yet"));
+        let release = group.stable.ok_or_else(nothing)?;
+        let is_new = group.active().is_none();
+        if is_new && group.runs_several_releases() {
+            let text =
+                format!("{name} runs more than one release: deploy one of them everywhere first");
+            return Err(CommandRejection::InvalidState(text));
+        }
+        let (group, person) = (name.clone(), person.to_owned());
+        let new = NewRollout {
+            group,
+            release,
+            expected,
+            direction: RolloutDirection::Back,
+            person,
+            skips_guard: false,
+            allow_downtime: false,
+        };
+        let events = self.create_rollout(index, verified, &new)?;
+        let recorded = only.filter(|_| self.level >= Level::SIXTH);
+        let group = self.group_mut(name)?;
+        if let Some(rollout) = group.active_mut().filter(|_| is_new) {
+            (rollout.restart, rollout.only) = (true, recorded);
+            let members = group.members_mut().iter_mut();
+            members
+                .filter(|(node, member)| {
+                    member.standing == MemberState::Counted
+                        && only.is_none_or(|only| only == **node)
+                })
+                .for_each(|(_, it)| it.running = None);
+        }
+        Ok(events)
+    }
+
+    /// Returns the release of a rollout, if all servers must have its static files before any serves it.
+    pub fn assets_to_share(&self, rollout: &Rollout) -> Option<ReleaseId> {
+        let has_assets = self.releases.get(&rollout.release)?.header.has_assets;
+        (has_assets && !rollout.restart && !rollout.is_rolling_back()).then_some(rollout.release)
+    }
+
+    /// Returns whether `permit` belongs to a rollout that restarts services on the release that they run.
+    pub fn is_restart_permit(&self, permit: &Permit) -> bool {
+        permit.step().is_some_and(|step| {
+            let rollouts = self.groups.get(&step.group).map(|group| group.rollouts.iter());
+            let mut rollouts = rollouts.into_iter().flatten();
+            rollouts.any(|rollout| rollout.id == step.rollout && rollout.restarts_all())
+        })
+    }
+
+    /// Moves permits that an aborted rollout left open to the new rollout, which ends their work. While tasks must run
+    /// first or green starts, their holders return to the last complete release instead: a server with a failed release would otherwise
+    /// keep the place under the cap that the task needs.
+    pub(super) fn reassign_permits(&mut self, name: &GroupName) -> Vec<ClusterEvent> {
+        let Some(group) = self.groups.get(name) else { return Vec::new() };
+        let Some(active) = group.active() else { return Vec::new() };
+        let (id, waits) = (active.id, active.awaits_first_task() || active.is_preparing());
+        let target = if waits { group.stable } else { active.target() };
+        let Some(release) = target else { return Vec::new() };
+        let members = &self.members;
+        let left =
+            self.permits.values_mut().filter(|it| it.is_for_group(name) && !it.belongs_to(id));
+        let left = left.filter(|permit| members.contains_key(&permit.node));
+        let taken = left.filter_map(|permit| {
+            let step = permit.step_mut().filter(|step| !waits || step.release != release)?;
+            (step.release, step.failure, step.prepares) = (release, None, false);
+            if !waits {
+                step.rollout = id;
+            }
+            Some(ClusterEvent::PermitChanged(permit.id, permit.node))
+        });
+        taken.collect()
+    }
+
+    /// Checks whether a rollout could be created now. No other one stands in its way.
+    ///
+    /// # Errors
+    /// The reason why the log would refuse it.
+    pub fn check_rollout(
+        &self,
+        group: &Group,
+        new: &NewRollout,
+        now: UnixTime,
+    ) -> Result<(), CommandRejection> {
+        if group.generation != new.expected {
+            return Err(CommandRejection::Stale(group.generation));
+        }
+        let release = self.releases.get(&new.release);
+        let release =
+            release.ok_or_else(|| CommandRejection::Unknown(format!("release {}", new.release)))?;
+        let header = &release.header;
+        self.check_service((&new.group, group), release)?;
+        self.check_cap(group, new)?;
+        // What a group runs can restart, and be repaired, also after its publisher was revoked.
+        if group.stable != Some(new.release) {
+            let checked = self.check_publisher(release);
+            checked.map_err(|error| CommandRejection::Untrusted(error.to_string()))?;
+        }
+        let was_deployed = group.followed == Some(new.release)
+            || group.rollouts.iter().any(|rollout| rollout.release == new.release);
+        if was_deployed && new.direction == RolloutDirection::Once {
+            return Err(CommandRejection::AlreadyDeployed(header.version.clone()));
+        }
+        let is_back = new.direction == RolloutDirection::Back || group.stable == Some(new.release);
+        if group.completed.contains(&new.release) && is_back {
+            return Ok(());
+        }
+        if header.expires.is_some_and(|expires| expires <= now) {
+            return Err(CommandRejection::ReleaseExpired);
+        }
+        if group.sequence.is_some_and(|last| header.sequence <= last) {
+            let has_failed = group.rollouts.iter().any(|rollout| {
+                rollout.release == new.release
+                    && matches!(rollout.phase, RolloutPhase::RolledBack { .. })
+            });
+            let (name, version) = (&new.group, &header.version);
+            // A group can only return to a release that it has had on all servers.
+            let advice = match group.completed.contains(&new.release) {
+                true => {
+                    format!("to go back to it: baton rollout rollback -g {name} --to {version}")
+                }
+                false => "to deploy its files, make a new release of them with another version"
+                    .to_owned(),
+            };
+            let past = if has_failed { ", and was rolled back before" } else { "" };
+            let text = format!(
+                "{} {version} is not newer than what {name} had{past}; {advice}",
+                header.service
+            );
+            return Err(CommandRejection::NotForward(text));
+        }
+        if let Some(blocker) = self.blue_green_blocker(&new.group, group) {
+            return Err(CommandRejection::Policy(blocker));
+        }
+        let is_urgent =
+            new.direction == RolloutDirection::Urgent || mutant::active(Mutant::FreezeIgnored);
+        match group.freeze_for(new.release, now).filter(|_| !is_urgent) {
+            Some(window) => Err(CommandRejection::Frozen { group: new.group.clone(), window }),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that a group takes releases of this service. It can always return to a release that it has had.
+    fn check_service(
+        &self,
+        (name, group): (&GroupName, &Group),
+        release: &RegisteredRelease,
+    ) -> Result<(), CommandRejection> {
+        let other = &release.header.service;
+        match group.service.as_ref().filter(|service| *service != other) {
+            Some(_) if group.completed.contains(&release.signed.id()) => Ok(()),
+            Some(service) => Err(self.wrong_service_error(name, service, other)),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the refusal of a release of the service `other` on a group that runs `service`.
+    pub fn wrong_service_error(
+        &self,
+        name: &GroupName,
+        service: &ServiceName,
+        other: &ServiceName,
+    ) -> CommandRejection {
+        CommandRejection::NotForward(match self.level >= Level::FOURTH {
+            true => format!(
+                "{name} runs another service than {other}: {service}. If {other} is to replace it: baton group set {name} --service {other}"
+            ),
+            false => format!("{name} runs another service than {other}"),
+        })
+    }
+
+    pub(super) fn decide(
+        &mut self,
+        index: LogIndex,
+        now: UnixTime,
+        decision: &Decision,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let name = self.group_of_active(decision.rollout)?;
+        let generation = self.group(&name)?.generation;
+        if generation != decision.expected {
+            return Err(CommandRejection::Stale(generation));
+        }
+        let group = self.group(&name)?.clone();
+        let permits = self.permits.clone();
+        let result = self.apply_decision(index, now, &name, decision);
+        if result.is_err() {
+            self.groups.insert(name, group); // a refused entry changes nothing
+            self.permits = permits;
+        }
+        result
+    }
+
+    fn apply_decision(
+        &mut self,
+        index: LogIndex,
+        now: UnixTime,
+        name: &GroupName,
+        decision: &Decision,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let rollout = self.active(name)?;
+        // During a restart, a server that runs the release may still have to restart.
+        if let Some(target) = rollout.target().filter(|_| !rollout.restarts_all()) {
+            for node in &decision.found_on_target {
+                if self.permit_in(name, *node).is_none() {
+                    self.set_running(name, *node, Some(target));
+                }
+            }
+        }
+        let mut events = Vec::new();
+        if !decision.found_on_target.is_empty() {
+            events.push(ClusterEvent::GroupChanged(name.clone())); // the stage may be complete now
+        }
+        self.active_mut(name)?.record_observations(&decision.findings);
+        if let Some(verdict) = &decision.verdict {
+            events.push(ClusterEvent::RolloutChanged(decision.rollout));
+            events.extend(self.apply_verdict(name, verdict, now)?);
+        }
+        if let Some(node) = decision.task {
+            events.extend(self.grant_task(index, name, node, decision)?);
+        }
+        if !decision.grants.is_empty() {
+            let rollout = self.active(name)?;
+            let is_control = matches!(decision.verdict, Some(RolloutVerdict::Compare(_)));
+            let target = if is_control { rollout.previous } else { rollout.target() };
+            let target = target.filter(|_| rollout.may_start());
+            let target = target
+                .ok_or_else(|| CommandRejection::InvalidState("no permits now".to_owned()))?;
+            events.extend(self.grant(index, name, target, decision)?);
+        }
+        Ok(events)
+    }
+
+    fn apply_verdict(
+        &mut self,
+        name: &GroupName,
+        verdict: &RolloutVerdict,
+        now: UnixTime,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let mut events = vec![ClusterEvent::GroupChanged(name.clone())];
+        match verdict {
+            RolloutVerdict::Advance => self.advance(name, now)?,
+            RolloutVerdict::Done => self.complete(name, now)?,
+            RolloutVerdict::Block { reason, hold } => {
+                let rollout = self.active_mut(name)?;
+                let (reason, back) = (reason.clone(), rollout.rollback_reason().cloned());
+                (rollout.phase, rollout.last_hold) =
+                    (RolloutPhase::Blocked { reason, back }, *hold);
+            }
+            RolloutVerdict::Unblock => {
+                let rollout = self.active_mut(name)?;
+                if matches!(rollout.phase, RolloutPhase::Blocked { .. }) {
+                    rollout.phase = RolloutPhase::running(rollout.rollback_reason().cloned());
+                }
+            }
+            RolloutVerdict::Pause { reason, hold } => {
+                let rollout = self.active_mut(name)?;
+                rollout.pause(reason, false);
+                rollout.last_hold = *hold;
+            }
+            RolloutVerdict::Rollback { reason } => {
+                events.extend(self.start_rollback(name, reason)?)
+            }
+            RolloutVerdict::Retry(()) => {
+                let rollout = self.active_mut(name)?;
+                begin_attempt(rollout);
+                let id = rollout.id;
+                events.extend(self.retry_failed_permits(name, id));
+            }
+            RolloutVerdict::Compare(node) => events.extend(self.begin_control(name, *node)?),
+            RolloutVerdict::RolledBack => self.complete_rollback(name, now)?,
+            RolloutVerdict::Switch { servers } => events.extend(self.switch(name, servers, now)?),
+            RolloutVerdict::CompleteSwitch => self.active_mut(name)?.complete_switch()?,
+        }
+        let group = self.group_mut(name)?;
+        group.generation = group.generation.next();
+        Ok(events)
+    }
+
+    /// Begins the next stage.
+    fn advance(&mut self, name: &GroupName, now: UnixTime) -> Result<(), CommandRejection> {
+        let last = self.group(name)?.policy.stages.len().saturating_sub(1);
+        if !self.pause_in_freeze(name, now)? {
+            let rollout = self.active_mut(name)?;
+            (rollout.stage, rollout.promoted) = ((rollout.stage + 1).min(last), false);
+            rollout.approved = false;
+        }
+        Ok(())
+    }
+
+    /// Pauses a rollout that would reach more users in a freeze window without an order, and returns whether it did.
+    pub(super) fn pause_in_freeze(
+        &mut self,
+        name: &GroupName,
+        now: UnixTime,
+    ) -> Result<bool, CommandRejection> {
+        let (group, rollout) = (self.group(name)?, self.active(name)?);
+        let is_exempt = rollout.promoted || rollout.urgent || mutant::active(Mutant::StageInFreeze);
+        let Some(window) = group.freeze_for(rollout.release, now).filter(|_| !is_exempt) else {
+            return Ok(false);
+        };
+        let reason = format!(
+            "the freeze window {window} has begun. After its end: baton rollout resume -g {name}. To go on now: baton \
+             rollout promote -g {name}"
+        );
+        self.active_mut(name)?.pause(&reason, false);
+        Ok(true)
+    }
+
+    /// Turns the rollout back, together with its open permits. A holder that has begun ends on the previous
+    /// release. A holder that has not begun has nothing left to do.
+    fn start_rollback(
+        &mut self,
+        name: &GroupName,
+        reason: &str,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let rollout = self.active_mut(name)?;
+        if rollout.is_rolling_back() {
+            return Err(CommandRejection::InvalidState(
+                "the rollout is on its way back already".to_owned(),
+            ));
+        }
+        let Some(previous) = rollout.previous else {
+            let text = "there is no earlier release to go back to";
+            return Err(CommandRejection::InvalidState(text.to_owned()));
+        };
+        rollout.phase = RolloutPhase::RollingBack { reason: reason.to_owned() };
+        let id = rollout.id;
+        let of_rollout = self.permits.values_mut().filter(|permit| permit.belongs_to(id));
+        let retargeted = of_rollout.filter_map(|permit| {
+            let step = permit.step_mut()?;
+            (step.release, step.failure, step.prepares) = (previous, None, false);
+            Some(ClusterEvent::PermitChanged(permit.id, permit.node))
+        });
+        let mut events: Vec<_> = retargeted.collect();
+        self.group_mut(name)?.switch_back(previous);
+        self.group_mut(name)?.revert_settings();
+        events.extend(self.reassign_permits(name));
+        Ok(events)
+    }
+
+    fn complete(&mut self, name: &GroupName, now: UnixTime) -> Result<(), CommandRejection> {
+        let rollout = self.active(name)?;
+        let (id, release, switches_files) =
+            (rollout.id, rollout.release, rollout.findings.switches_files);
+        if rollout.tasks.iter().any(|task| task.outcome != Some(TaskOutcome::Succeeded)) {
+            return Err(CommandRejection::InvalidState("not every task is done".to_owned()));
+        }
+        self.check_complete(name, id, release)?;
+        // After a restart, the release may be of the service that the group is about to leave.
+        let service = self.group(name)?.service.as_ref();
+        let header = self.releases.get(&release).map(|it| &it.header);
+        let header =
+            header.filter(|header| self.level < Level::FOURTH || service == Some(&header.service));
+        let (sequence, level) = (header.map(|it| it.sequence), self.level);
+        let group = self.group_mut(name)?;
+        (group.stable, group.switches_files) = (Some(release), switches_files);
+        group.completed.retain(|earlier| *earlier != release);
+        group.completed.push(release);
+        group.sequence = group.sequence.max(sequence);
+        group.complete_settings(level);
+        self.end(name, RolloutPhase::Done, now)
+    }
+
+    fn complete_rollback(
+        &mut self,
+        name: &GroupName,
+        now: UnixTime,
+    ) -> Result<(), CommandRejection> {
+        let rollout = self.active(name)?;
+        let Some(reason) = rollout.rollback_reason().cloned() else {
+            return Err(CommandRejection::InvalidState(
+                "the rollout is not on its way back".to_owned(),
+            ));
+        };
+        let (id, previous) = (rollout.id, rollout.previous);
+        if let Some(previous) = previous {
+            self.check_complete(name, id, previous)?;
+        }
+        // The rollout may have been a change of service.
+        let restored = previous.filter(|_| self.level >= Level::FOURTH);
+        let restored = restored.and_then(|it| self.releases.get(&it));
+        if let Some((group, release)) = self.groups.get_mut(name).zip(restored) {
+            group.set_service(&release.header.service, &self.releases);
+        }
+        self.end(name, RolloutPhase::RolledBack { reason }, now)
+    }
+
+    fn end(
+        &mut self,
+        name: &GroupName,
+        phase: RolloutPhase,
+        now: UnixTime,
+    ) -> Result<(), CommandRejection> {
+        let rollout = self.active_mut(name)?;
+        rollout.phase = phase;
+        rollout.ended_at = Some(now);
+        Ok(())
+    }
+
+    fn check_complete(
+        &self,
+        name: &GroupName,
+        rollout: RolloutId,
+        release: ReleaseId,
+    ) -> Result<(), CommandRejection> {
+        let (group, left) = (self.group(name)?, &self.active(name)?.findings.left_behind);
+        let open = self.awaited_permits(group, rollout).next().is_some();
+        let behind = self
+            .pending_members(group, release)
+            .any(|node| !(self.uses_rollback_rule(group) && left.contains(&node)));
+        if open || behind {
+            return Err(CommandRejection::InvalidState("not every member is there yet".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Returns the open permits that keep a rollout from its end. That of an absent holder only uses up the cap.
+    pub fn awaited_permits<'a>(
+        &'a self,
+        group: &'a Group,
+        rollout: RolloutId,
+    ) -> impl Iterator<Item = &'a Permit> {
+        self.permits
+            .values()
+            .filter(move |permit| permit.belongs_to(rollout) && !group.is_absent(permit.node))
+    }
+
+    /// Returns whether all servers run a new release, and its rollout stays open for the time of the group's watch.
+    pub fn is_in_watch_period(&self, group: &Group) -> bool {
+        let has_arrived = |rollout: &Rollout| {
+            rollout.previous.is_some()
+                && self.pending_members(group, rollout.release).next().is_none()
+        };
+        !group.policy.watch.is_zero()
+            && !group.is_rolling_back()
+            && group.active().is_some_and(has_arrived)
+    }
+
+    /// Returns the members that count and either hold a permit for a rollout or have not proved ready on `release`.
+    /// Maintenance keeps no rollout from its end.
+    pub fn pending_members<'a>(
+        &'a self,
+        group: &'a Group,
+        release: ReleaseId,
+    ) -> impl Iterator<Item = NodeId> + 'a {
+        let name = group.rollouts.last().map(|rollout| &rollout.group);
+        let moves = move |node| name.and_then(|name| self.permit_in(name, node)?.step()).is_some();
+        let arrived = move |node: NodeId, running: Option<ReleaseId>| {
+            running == Some(release) && !moves(node)
+        };
+        let counted = group.members.iter().filter(|(_, it)| it.standing == MemberState::Counted);
+        counted.filter(move |(node, it)| !arrived(**node, it.running)).map(|(node, _)| *node)
+    }
+
+    pub(super) fn apply_rollout_operation(
+        &mut self,
+        name: &GroupName,
+        (id, stage): (RolloutId, usize),
+        action: &RolloutOperation,
+        now: UnixTime,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let group = self.group(name)?;
+        let revoked = self.check_active_publisher(group).err();
+        let is_complete = self.is_stage_complete(group) || self.is_in_watch_period(group);
+        let is_fourth = self.level >= Level::FOURTH;
+        let has_failed = self.awaits_fix(group);
+        let rollout = self.active_mut(name)?;
+        if rollout.id != id {
+            return Err(rollout.conflict());
+        }
+        let mut events =
+            vec![ClusterEvent::RolloutChanged(id), ClusterEvent::GroupChanged(name.clone())];
+        let promotes = *action == RolloutOperation::Promote && rollout.stage == stage;
+        if promotes && rollout.is_rolling_back() {
+            let text = "the rollout goes back, and has no next stage";
+            return Err(CommandRejection::InvalidState(text.to_owned()));
+        }
+        if promotes && !is_complete {
+            let text = match rollout.switch {
+                None => format!(
+                    "stage {} is not complete yet: wait until its servers run the release",
+                    stage + 1
+                ),
+                Some(_) if rollout.is_preparing() => {
+                    "green does not run on every server yet: wait for that".to_owned()
+                }
+                Some(_) => "the servers are switched already".to_owned(),
+            };
+            return Err(CommandRejection::InvalidState(text));
+        }
+        let is_paused = matches!(rollout.phase, RolloutPhase::Paused { .. });
+        let is_already_resumed =
+            is_fourth && !is_paused && rollout.is_rolling_back() && rollout.resumed > 0;
+        if (*action == RolloutOperation::Resume && !is_already_resumed) || (promotes && is_paused) {
+            if let Some(error) = revoked {
+                return Err(CommandRejection::Untrusted(error.to_string()));
+            }
+            resume(rollout)?;
+            if has_failed {
+                self.refresh_rollout_settings(name);
+            }
+            events.extend(self.retry_failed_permits(name, id));
+        }
+        let rollout = self.active_mut(name)?;
+        match action {
+            RolloutOperation::Pause => {
+                let reason =
+                    format!("paused by a person; to continue: baton rollout resume -g {name}");
+                rollout.pause(&reason, true);
+            }
+            RolloutOperation::Resume => {}
+            RolloutOperation::Promote => rollout.promoted |= promotes,
+            RolloutOperation::Abort => {
+                rollout.phase = RolloutPhase::Aborted;
+                rollout.ended_at = Some(now);
+            }
+            RolloutOperation::Rollback => {
+                let reason = "ordered by a person";
+                events.extend(self.start_rollback(name, reason)?);
+            }
+        }
+        let group = self.group_mut(name)?;
+        group.generation = group.generation.next();
+        Ok(events)
+    }
+
+    /// Pauses the rollouts of releases whose keys were revoked.
+    pub(super) fn pause_revoked(&mut self) -> Vec<ClusterEvent> {
+        let groups = self.groups.iter();
+        let revoked = groups.filter_map(|(name, group)| {
+            self.check_active_publisher(group).err().map(|error| (name.clone(), error))
+        });
+        let revoked: Vec<_> = revoked.collect();
+        let mut events = Vec::new();
+        for (name, error) in revoked {
+            let Some(group) = self.groups.get_mut(&name) else { continue };
+            group.generation = group.generation.next();
+            let Some(rollout) = group.active_mut() else { continue };
+            let reason = format!(
+                "{error}. To go back: baton rollout rollback -g {name}; to stop here: baton rollout abort -g {name}"
+            );
+            rollout.pause(&reason, false);
+            events.extend([
+                ClusterEvent::RolloutChanged(rollout.id),
+                ClusterEvent::GroupChanged(name),
+            ]);
+        }
+        events
+    }
+
+    /// Checks that the release of a rollout under way may be installed on further servers.
+    pub(super) fn check_active_publisher(&self, group: &Group) -> Result<(), ReleaseError> {
+        let is_new = |rollout: &&Rollout| {
+            !rollout.is_rolling_back() && group.stable != Some(rollout.release)
+        };
+        let release = group.active().filter(is_new).and_then(|it| self.releases.get(&it.release));
+        release.map_or(Ok(()), |release| self.check_publisher(release))
+    }
+
+    /// Clears the failures of a rollout that goes on. The holders try again under the same permits.
+    pub(super) fn retry_failed_permits(
+        &mut self,
+        name: &GroupName,
+        rollout: RolloutId,
+    ) -> Vec<ClusterEvent> {
+        let active = self.groups.get_mut(name).and_then(Group::active_mut);
+        if let Some(active) = active.filter(|_| self.level >= Level::FOURTH) {
+            active.resumed_at = self.applied;
+        }
+        // A control server that has failed follows the rollout again.
+        let target =
+            self.active(name).ok().filter(|active| active.controls > 0).and_then(Rollout::target);
+        let permits = self.permits.values_mut();
+        let failed =
+            permits.filter(|permit| permit.belongs_to(rollout) && permit.failure().is_some());
+        let again = failed.filter_map(|permit| {
+            let step = permit.step_mut()?;
+            (step.release, step.failure) = (target.unwrap_or(step.release), None);
+            Some(ClusterEvent::PermitChanged(permit.id, permit.node))
+        });
+        again.collect()
+    }
+
+    /// Returns the group of a rollout that is under way.
+    fn group_of_active(&self, rollout: RolloutId) -> Result<GroupName, CommandRejection> {
+        let active = self
+            .groups
+            .iter()
+            .find(|(_, group)| group.active().is_some_and(|active| active.id == rollout));
+        let name = active.map(|(name, _)| name.clone());
+        name.ok_or_else(|| CommandRejection::Unknown(format!("rollout {rollout} under way")))
+    }
+
+    pub(super) fn group(&self, name: &GroupName) -> Result<&Group, CommandRejection> {
+        self.groups.get(name).ok_or_else(|| CommandRejection::Unknown(format!("group {name}")))
+    }
+
+    pub(super) fn active(&self, name: &GroupName) -> Result<&Rollout, CommandRejection> {
+        self.group(name)?.active().ok_or_else(|| no_active_rollout(name))
+    }
+
+    pub(super) fn active_mut(
+        &mut self,
+        name: &GroupName,
+    ) -> Result<&mut Rollout, CommandRejection> {
+        self.group_mut(name)?.active_mut().ok_or_else(|| no_active_rollout(name))
+    }
+}
+
+fn no_active_rollout(name: &GroupName) -> CommandRejection {
+    CommandRejection::Unknown(format!("rollout under way on {name}"))
+}
+
+/// Lets a rollout go on in its direction, without the failures so far.
+pub(super) fn begin_attempt(rollout: &mut Rollout) {
+    if !rollout.is_rolling_back() {
+        rollout.failed.clear();
+    }
+    rollout.findings.has_failed = false;
+    rollout.resumed = rollout.resumed.saturating_add(1);
+    rollout.phase = RolloutPhase::running(rollout.rollback_reason().cloned());
+}
+
+fn resume(rollout: &mut Rollout) -> Result<(), CommandRejection> {
+    let RolloutPhase::Paused { back, .. } = &rollout.phase else {
+        return Err(CommandRejection::InvalidState("the rollout is not paused".to_owned()));
+    };
+    if let Some(task) = rollout.tasks.iter().find(|it| back.is_none() && it.is_unsettled()) {
+        let (name, group) = (&task.title.name, &rollout.group);
+        let text = format!(
+            "the task {name} is not settled: run it again (baton task again {name} -g {group}), or say that its work is \
+             done (baton task done {name} -g {group})"
+        );
+        return Err(CommandRejection::InvalidState(text));
+    }
+    // The person has seen the failures, and the guard would only find the same errors again.
+    rollout.skips_guard |=
+        rollout.findings.errors.is_some_and(|it| it.result == GuardResult::Failed);
+    rollout.promoted = false;
+    begin_attempt(rollout);
+    Ok(())
+}

@@ -1,0 +1,332 @@
+//! Members and voters.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::command::JoinCandidate;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use baton_base::codec::Field;
+use baton_base::id::{
+    GroupName, Incarnation, LogIndex, MeshId, MeshName, NodeId, NodeName, ReleaseId, VoterId,
+    ZoneName,
+};
+use baton_base::level::Level;
+use baton_base::limits::NODES_MAX;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::UnixTime;
+use baton_mesh::consensus::VoterSet;
+use baton_mesh::membership::NodeAddress;
+use baton_mesh::trust::certificate::{MemberRole, NodeCertificate, ServerRights};
+use baton_mesh::trust::chain;
+use baton_mesh::trust::credential::Scope;
+
+/// Maximum number of addresses of one member.
+pub const ADDRESSES_MAX: usize = 4;
+
+/// Member of the mesh.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// Name of the node, for people.
+    pub name: NodeName,
+    /// Role, which says whether the node runs services.
+    pub role: MemberRole,
+    /// Failure domain.
+    pub zone: Option<ZoneName>,
+    /// Addresses for other nodes.
+    pub addresses: Vec<NodeAddress>,
+    /// Last confirmed incarnation.
+    pub incarnation: Incarnation,
+    /// Proof of membership.
+    pub certificate: NodeCertificate,
+    /// Groups in which the node may take part.
+    pub rights: ServerRights,
+    /// Id of the voter that the member is or will become.
+    pub voter: Option<VoterId>,
+    /// Number of the last request for maintenance that this member sent.
+    pub last_maintenance: u64,
+    /// Groups for which an operator has named the member.
+    #[serde(with = "Field::<4>")]
+    pub admitted_to: BTreeSet<GroupName>,
+    /// Whether the member has left, and waits for its removal.
+    #[serde(with = "Field::<4>")]
+    pub has_left: bool,
+}
+
+impl Member {
+    /// Returns whether an operator or a token has named this very group for the member. A right to all groups is not enough:
+    /// root on a staging server could then get the users of production.
+    pub fn is_admitted_to(&self, group: &GroupName) -> bool {
+        self.admitted_to.contains(group)
+            || matches!(&self.rights.groups, Scope::Only(named) if named.contains(group))
+    }
+}
+
+/// Fate of the join token of a member that is removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TokenOnRemoval {
+    /// Whoever controls the server may have its token.
+    Withdrawn,
+    Kept,
+}
+
+impl ClusterState {
+    pub(super) fn found_mesh(
+        &mut self,
+        mesh: MeshId,
+        name: &MeshName,
+        founder: &JoinCandidate,
+        level: Level,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        if self.mesh.is_some() {
+            return Err(CommandRejection::AlreadyFounded);
+        }
+        let grant = chain::verify(mesh, &founder.certificate)
+            .map_err(|error| CommandRejection::Untrusted(error.to_string()))?;
+        check_addresses(&founder.addresses)?;
+        self.mesh = Some((mesh, name.clone()));
+        self.level = self.level.max(level);
+        self.insert_member(founder, grant.rights);
+        Ok(vec![ClusterEvent::RosterChanged])
+    }
+
+    pub(super) fn admit(
+        &mut self,
+        candidate: &JoinCandidate,
+        now: UnixTime,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let Some((mesh, _)) = self.mesh else { return Err(CommandRejection::NotMember) };
+        let node = candidate.certificate.node;
+        if self.members.contains_key(&node) {
+            return Ok(Vec::new()); // the node asked twice, as the first answer was lost
+        }
+        if self.removed.contains_key(&node) {
+            return Err(CommandRejection::NotMember);
+        }
+        let grant = chain::verify(mesh, &candidate.certificate)
+            .map_err(|error| CommandRejection::Untrusted(error.to_string()))?;
+        if grant.is_expired_at(now) {
+            return Err(CommandRejection::TokenExpired);
+        }
+        check_addresses(&candidate.addresses)?;
+        if self.members.len() >= NODES_MAX {
+            return Err(CommandRejection::Limit(format!("a mesh has at most {NODES_MAX} nodes")));
+        }
+        if self.members.values().any(|member| member.name == candidate.name) {
+            return Err(CommandRejection::NameTaken(candidate.name.to_string()));
+        }
+        let token = self.get_or_insert_token(&grant, now)?;
+        if let Some(refusal) = token.rejection(now) {
+            return Err(refusal);
+        }
+        token.admitted += 1;
+        self.insert_member(candidate, grant.rights);
+        Ok(vec![ClusterEvent::RosterChanged])
+    }
+
+    fn insert_member(&mut self, candidate: &JoinCandidate, rights: ServerRights) {
+        let member = Member {
+            name: candidate.name.clone(),
+            role: candidate.certificate.role,
+            zone: candidate.zone.clone(),
+            addresses: candidate.addresses.clone(),
+            incarnation: candidate.incarnation,
+            certificate: candidate.certificate.clone(),
+            rights,
+            voter: None,
+            last_maintenance: 0,
+            admitted_to: BTreeSet::new(),
+            has_left: false,
+        };
+        Arc::make_mut(&mut self.members).insert(candidate.certificate.node, member);
+    }
+
+    pub(super) fn extend_rights(
+        &mut self,
+        node: NodeId,
+        rights: &ServerRights,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let admits = self.level >= Level::FOURTH;
+        let member = self.member_mut(node)?;
+        if let (Scope::Only(named), true) = (&rights.groups, admits) {
+            member.admitted_to.extend(named.iter().cloned());
+        }
+        member.rights = member.rights.clone().union(rights.clone());
+        Ok(admits.then_some(ClusterEvent::RosterChanged).into_iter().collect())
+    }
+
+    pub(super) fn set_addresses(
+        &mut self,
+        node: NodeId,
+        addresses: &[NodeAddress],
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        check_addresses(addresses)?;
+        self.member_mut(node)?.addresses = addresses.to_vec();
+        Ok(vec![ClusterEvent::RosterChanged])
+    }
+
+    pub(super) fn set_incarnation(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let member = self.member_mut(node)?;
+        if incarnation <= member.incarnation {
+            return Err(CommandRejection::Incarnation);
+        }
+        member.incarnation = incarnation;
+        Ok(vec![ClusterEvent::RosterChanged])
+    }
+
+    pub(super) fn allot_voter(
+        &mut self,
+        index: LogIndex,
+        node: NodeId,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let is_voter = self.is_voter(node);
+        if self.has_left(node) {
+            return Err(CommandRejection::NotMember);
+        }
+        // The cap of the voters was checked when the permit was granted, and the node did not vote then.
+        if let Some(permit) = self.permit_of(node).filter(|it| it.maintenance().is_some()) {
+            return Err(CommandRejection::Permit(permit.id));
+        }
+        let voter = self.reused_voter_id_for_mutant().unwrap_or(VoterId(index.0));
+        let member = self.member_mut(node)?;
+        if is_voter {
+            return Err(CommandRejection::InvalidState("this node is a voter already".to_owned()));
+        }
+        // If an earlier id was allotted and never used, the new one replaces it.
+        member.voter = Some(voter);
+        Ok(vec![ClusterEvent::VoterAllotted(voter, node), ClusterEvent::RosterChanged])
+    }
+
+    /// Refuses a voter, which the others would cut off while they still need it.
+    pub(super) fn check_not_voter(&self, node: NodeId) -> Result<(), CommandRejection> {
+        if !self.is_voter(node) {
+            return Ok(());
+        }
+        let text = match self.voters.voters.len() {
+            0 | 1 => {
+                "this node is the only voter: let two more nodes join first, of which one may be a \
+                 witness"
+            }
+            _ => "this node is a voter still; try again",
+        };
+        Err(CommandRejection::InvalidState(text.to_owned()))
+    }
+
+    pub(super) fn remove(
+        &mut self,
+        node: NodeId,
+        token_action: TokenOnRemoval,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        if self.removed.contains_key(&node) {
+            return Ok(Vec::new()); // the leader may record the order before the person's own request arrives
+        }
+        self.check_not_voter(node)?;
+        let member = Arc::make_mut(&mut self.members).remove(&node);
+        let member = member.ok_or_else(|| unknown_node(node))?;
+        if let (Ok(grant), TokenOnRemoval::Withdrawn) = (member.certificate.grant(), token_action)
+            && let Some(token) = self.tokens.get_mut(&grant.token)
+        {
+            token.is_withdrawn = true;
+        }
+        self.removed.insert(node, member);
+        self.waiting.remove(&node);
+        if mutant::active(Mutant::RemovedForgotten) {
+            self.permits.retain(|_, permit| permit.node != node);
+        }
+        Ok([vec![ClusterEvent::RosterChanged], self.leave_all_groups(node)].concat())
+    }
+
+    /// Takes `node` out of the members and the watchers of each group. Its open permits go on counting there.
+    pub(super) fn leave_all_groups(&mut self, node: NodeId) -> Vec<ClusterEvent> {
+        let mut events = Vec::new();
+        let member = self.members.get(&node).or_else(|| self.removed.get(&node));
+        let node_name = member.map(|it| it.name.clone()).filter(|_| self.level >= Level::FIFTH);
+        for (name, group) in &mut self.groups {
+            let was_balancer = group.shared_watchers().any(|it| it == node)
+                || group.balancers.off.contains(&node)
+                || group.lists_balancer(node);
+            group.balancers.remove_node(node, node_name.clone().filter(|_| was_balancer));
+            for permit in
+                self.permits.values_mut().filter(|it| it.node == node && group.counts(node))
+            {
+                permit.also_in.insert(name.clone());
+            }
+            group.settings.remove_server(node);
+            group.settings.edits.dismissed.remove(&node);
+            group.settings.definition.iter_mut().for_each(|it| _ = it.balancers.remove(&node));
+            let (served, watched) =
+                (group.members_mut().remove(&node), group.watchers.remove(&node));
+            if served.is_some() || watched {
+                group.generation = group.generation.next();
+                events.push(ClusterEvent::GroupChanged(name.clone()));
+            }
+        }
+        events
+    }
+
+    /// Deliberate mistake that the simulator must find: returns the lowest id that no voter has at the moment.
+    fn reused_voter_id_for_mutant(&self) -> Option<VoterId> {
+        if !mutant::active(Mutant::VoterIdReused) {
+            return None;
+        }
+        (1..).map(VoterId).find(|id| self.voters.node(*id).is_none())
+    }
+
+    /// Returns the name of a present or former member, or the start of its id.
+    pub fn node_name(&self, node: NodeId) -> String {
+        let member = self.members.get(&node).or_else(|| self.removed.get(&node));
+        member.map_or_else(|| node.short(), |member| member.name.to_string())
+    }
+
+    /// Returns the version of a release, or the beginning of its id if the log has forgotten the release.
+    pub fn version_of(&self, release: ReleaseId) -> String {
+        let known = self.releases.get(&release);
+        known.map_or_else(|| release.short(), |it| it.header.version.to_string())
+    }
+
+    /// Returns whether `node` is a voter or is becoming one.
+    pub fn is_voter(&self, node: NodeId) -> bool {
+        self.voters.all().any(|(_, voter)| voter == node)
+    }
+
+    /// Takes over the voters that the consensus has agreed on. An id that has left is never reused, so its member can
+    /// get a new one.
+    pub(super) fn set_voters(&mut self, membership: &VoterSet) {
+        let left = |id: &VoterId| self.voters.node(*id).is_some() && membership.node(*id).is_none();
+        for member in Arc::make_mut(&mut self.members).values_mut() {
+            member.voter = member.voter.filter(|id| !left(id));
+        }
+        self.voters = membership.clone();
+    }
+
+    pub(super) fn member_mut(&mut self, node: NodeId) -> Result<&mut Member, CommandRejection> {
+        Arc::make_mut(&mut self.members).get_mut(&node).ok_or_else(|| unknown_node(node))
+    }
+
+    /// Refuses an incarnation of `node` that is not the current one in the log.
+    pub(super) fn check_incarnation(
+        &self,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> Result<(), CommandRejection> {
+        let member = self.members.get(&node).ok_or_else(|| unknown_node(node))?;
+        (member.incarnation == incarnation).then_some(()).ok_or(CommandRejection::Incarnation)
+    }
+}
+
+fn unknown_node(node: NodeId) -> CommandRejection {
+    CommandRejection::Unknown(format!("node {node:?}"))
+}
+
+fn check_addresses(addresses: &[NodeAddress]) -> Result<(), CommandRejection> {
+    if addresses.len() <= ADDRESSES_MAX {
+        return Ok(());
+    }
+    Err(CommandRejection::Limit(format!("a node has at most {ADDRESSES_MAX} addresses")))
+}

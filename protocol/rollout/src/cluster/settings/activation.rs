@@ -1,0 +1,267 @@
+//! Rollouts that bring a new revision to the servers, alone or with a release.
+
+use serde::{Deserialize, Serialize};
+
+use super::SettingsCommand;
+use super::revision::{SealedChange, SettingsActivation, join_names};
+use crate::cluster::ClusterState;
+use crate::cluster::command::{ClusterCommand, NewRollout, RolloutDirection};
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::{Group, GroupMember, MemberState};
+use crate::cluster::rollout::Rollout;
+use crate::cluster::signed_command::VerifiedCommand;
+use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId, RevisionId};
+use baton_base::level::Level;
+use baton_base::mutant::{self, Mutant};
+
+/// Revision that a rollout brings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsTransition {
+    /// New revision.
+    pub to: RevisionId,
+    /// Names of the settings that change, for people.
+    pub names: String,
+    /// Whether the rollout has turned back. Its phase no longer tells once it is aborted.
+    pub is_taken_back: bool,
+}
+
+/// Revisions with which the processes of one server start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DesiredSettings {
+    /// Revision in force.
+    pub in_force: RevisionId,
+    /// Release that gets another revision, and that revision.
+    pub on_trial: Option<(ReleaseId, RevisionId)>,
+}
+
+impl DesiredSettings {
+    /// Returns the revision for a process of `release`.
+    pub fn for_release(self, release: ReleaseId) -> RevisionId {
+        self.on_trial.filter(|(tried, _)| *tried == release).map_or(self.in_force, |(_, id)| id)
+    }
+}
+
+impl Rollout {
+    /// Returns whether the rollout changes only settings.
+    pub fn is_settings_only(&self) -> bool {
+        self.restart && self.settings.is_some()
+    }
+
+    /// Returns whether each server restarts, whatever it runs.
+    pub fn restarts_all(&self) -> bool {
+        self.restart && !self.is_rolling_back()
+    }
+
+    /// Returns the id under which the error guard counts the requests of the updated servers.
+    pub fn error_guard_id(&self) -> ReleaseId {
+        match self.settings.as_ref().filter(|_| self.restart) {
+            Some(step) => {
+                ReleaseId(*blake3::keyed_hash(&self.release.0, &step.to.0.to_le_bytes()).as_bytes())
+            }
+            None => self.release,
+        }
+    }
+}
+
+impl Group {
+    /// Returns the last rollout, if it is under way or was aborted.
+    pub fn unsettled_rollout(&self) -> Option<&Rollout> {
+        self.rollouts.last().filter(|rollout| !rollout.is_settled())
+    }
+
+    /// Returns the revision that the last rollout has brought to some servers, and has neither completed nor taken back.
+    fn on_trial(&self) -> Option<(ReleaseId, RevisionId)> {
+        let last = self.unsettled_rollout()?;
+        let step = last.settings.as_ref().filter(|transition| {
+            !transition.is_taken_back || mutant::active(Mutant::FailedSettingsStay)
+        })?;
+        Some((last.release, step.to))
+    }
+
+    /// Returns the revision of the last rollout, as far as it has come.
+    pub(in crate::cluster) fn last_settings(&self) -> RevisionId {
+        self.on_trial().map_or(self.settings.in_force, |(_, id)| id)
+    }
+
+    /// Returns whether any server may lack the newest settings, so that a rollout has something to bring.
+    pub fn needs_new_settings(&self) -> bool {
+        self.settings.is_pending() || self.settings.newest != self.last_settings()
+    }
+
+    pub(super) fn prune_settings(&mut self) {
+        self.settings.prune(self.on_trial().map(|(_, id)| id).unwrap_or_default());
+    }
+
+    /// Returns whether a present member runs another release than the stable one.
+    pub(in crate::cluster) fn runs_several_releases(&self) -> bool {
+        let is_other =
+            |member: &GroupMember| member.running.is_some() && member.running != self.stable;
+        self.members.values().filter(|it| it.standing != MemberState::Absent).any(is_other)
+    }
+
+    /// Gives the pending changes to the rollout that `command` has just created. A way back takes none, as it must not fail.
+    /// An earlier rollout may have left the revision `last` on some servers.
+    pub(in crate::cluster) fn attach_pending_settings(
+        &mut self,
+        command: &ClusterCommand,
+        last: RevisionId,
+    ) {
+        let Some(release) = self.active().map(|it| it.release) else { return };
+        let is_stable = self.stable == Some(release);
+        let carries = match command {
+            ClusterCommand::CreateRollout(new) if is_stable => {
+                new.direction != RolloutDirection::Back && !self.runs_several_releases()
+            }
+            ClusterCommand::CreateRollout(_) => !self.completed.contains(&release),
+            ClusterCommand::Restart { only, .. } => only.is_none(),
+            other => matches!(other, ClusterCommand::Settings(SettingsCommand::Change(_))),
+        };
+        if carries && (self.settings.is_pending() || self.settings.newest != last) {
+            self.attach_newest_settings(release, last);
+        }
+        self.prune_settings();
+    }
+
+    /// Lets the rollout of `release` bring the newest revision, also to the servers that have the release with the revision `last`.
+    fn attach_newest_settings(&mut self, release: ReleaseId, last: RevisionId) {
+        let is_stable = self.stable == Some(release);
+        let (to, revision) = (self.settings.newest, |id| self.settings.revision(id));
+        let names =
+            [self.settings.in_force, last].map(|id| revision(id).differences(&revision(to)));
+        let step = SettingsTransition {
+            to,
+            names: join_names(&(&names[0] | &names[1])),
+            is_taken_back: false,
+        };
+        if let Some(rollout) = self.active_mut() {
+            rollout.settings = Some(step);
+            if is_stable {
+                (rollout.restart, rollout.previous) = (true, Some(release));
+            }
+        }
+        self.restartable_members().for_each(|member| {
+            member.running = member.running.filter(|running| *running != release)
+        });
+    }
+
+    /// Returns whether an undo has been ordered, and has not reached all servers yet. A further one would reverse or double it.
+    pub fn is_undoing(&self) -> bool {
+        match self.settings.is_pending() {
+            true => self.settings.before == Some(self.settings.newest),
+            false => {
+                self.needs_new_settings() || self.active().is_some_and(Rollout::is_settings_only)
+            }
+        }
+    }
+
+    fn restartable_members(&mut self) -> impl Iterator<Item = &mut GroupMember> {
+        self.members_mut()
+            .values_mut()
+            .filter(|member| matches!(member.standing, MemberState::Counted | MemberState::Absent))
+    }
+
+    /// Takes back the change of a rollout that has just turned back. Its updated servers are behind now, and the others are not.
+    /// Changes that came with a release stay pending: the release is more likely the cause, and the next one needs them.
+    pub(in crate::cluster) fn revert_settings(&mut self) {
+        if let Some(step) = self.active_mut().and_then(|it| it.settings.as_mut()) {
+            step.is_taken_back = true;
+        }
+        let Some(release) = self.active().filter(|it| it.is_settings_only()).map(|it| it.release)
+        else {
+            return;
+        };
+        self.settings.newest = self.settings.in_force;
+        for member in self
+            .restartable_members()
+            .filter(|candidate| candidate.running.is_none_or(|running| running == release))
+        {
+            member.running = member.running.xor(Some(release));
+        }
+        self.prune_settings();
+    }
+
+    /// Puts the revision of the rollout under way into force.
+    pub(in crate::cluster) fn complete_settings(&mut self, level: Level) {
+        if let Some((_, id)) = self.on_trial().filter(|(_, id)| *id != self.settings.in_force) {
+            let can_be_undone = level >= Level::FIFTH && self.settings.before != Some(id);
+            self.settings.before = can_be_undone.then_some(self.settings.in_force);
+            self.settings.in_force = id;
+        }
+        self.prune_settings();
+    }
+}
+
+impl ClusterState {
+    /// Returns whether a change waits for the next attempt at a new release whose rollout has failed. It is likely the correction.
+    pub fn keeps_settings_for_retry(&self, group: &Group) -> bool {
+        self.awaits_fix(group)
+            && group.active().is_some_and(|rollout| !group.completed.contains(&rollout.release))
+    }
+
+    /// Gives the changes since its failure to the rollout of a new release, which a person lets go on.
+    pub(in crate::cluster) fn refresh_rollout_settings(&mut self, name: &GroupName) {
+        let Some(group) = self.groups.get_mut(name).filter(|_| self.level >= Level::SIXTH) else {
+            return;
+        };
+        // After a switch to green, only a new rollout starts instances.
+        let can_take = |rollout: &&Rollout| {
+            !rollout.is_rolling_back()
+                && !group.completed.contains(&rollout.release)
+                && (rollout.switch.is_none() || rollout.is_preparing())
+        };
+        let last = group.last_settings();
+        if let Some(release) = group.active().filter(can_take).map(|rollout| rollout.release)
+            && group.settings.newest != last
+        {
+            group.attach_newest_settings(release, last);
+            group.clear_prepared();
+            group.prune_settings();
+        }
+    }
+
+    /// Starts the rollout of a change.
+    pub(super) fn start_settings_rollout(
+        &mut self,
+        index: LogIndex,
+        verified: &VerifiedCommand,
+        change: &SealedChange,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let (name, group) = (&change.group, self.group(&change.group)?);
+        let Some(release) = group.stable else { return Ok(Vec::new()) };
+        if let Some(active) = group.active().filter(|it| it.release != release) {
+            return Err(active.conflict());
+        }
+        if group.runs_several_releases() && group.active().is_none_or(|it| !it.catches_up) {
+            return Err(CommandRejection::InvalidState(format!(
+                "{name} runs more than one release. Add --no-restart, and deploy one of them everywhere"
+            )));
+        }
+        let new = NewRollout {
+            group: name.clone(),
+            release,
+            expected: group.generation,
+            direction: RolloutDirection::Back,
+            skips_guard: change.activation == SettingsActivation::Unguarded,
+            allow_downtime: false,
+            person: change.person.clone(),
+        };
+        self.create_rollout(index, verified, &new)
+    }
+
+    /// Returns the revisions with which `node` starts processes of a group. New settings alone reach a server only under its permit.
+    pub fn desired_settings(&self, name: &GroupName, node: NodeId) -> DesiredSettings {
+        let Some(group) = self.groups.get(name) else { return DesiredSettings::default() };
+        let applies_to_node = |(release, _): &(ReleaseId, RevisionId)| {
+            group.stable != Some(*release)
+                || self
+                    .permit_in(name, node)
+                    .is_some_and(|it| it.is_for_group(name) && it.has_begun())
+                || (group.counts(node)
+                    && group.members.get(&node).is_some_and(|it| it.running == Some(*release)))
+        };
+        DesiredSettings {
+            in_force: group.settings.in_force,
+            on_trial: group.on_trial().filter(applies_to_node),
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Variables of builds, and whether an earlier build had the same values.
+//!
+//! Nothing that derives from a value is stored. One change sets one value for a name, so the same key means the same value. The values of
+//! two groups are compared in memory, by a server that can read both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::definition::BuildLocation;
+use super::keys::Secret;
+use crate::cluster::ClusterState;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, KeyId, NodeId};
+use baton_mesh::trust::key::SecretKey;
+use baton_release::header::Header;
+
+/// Variables that a build for a group gets: the key of the change that has set each, and the value if it can be read here.
+pub type BuildVariables = BTreeMap<String, (KeyId, Option<Secret>)>;
+
+/// Comparison of the builds of many releases with a build for one group. It decrypts the values of each group once.
+#[derive(Debug)]
+pub struct BuildComparison<'a> {
+    cluster: &'a ClusterState,
+    holders: Vec<&'a SecretKey>,
+    group: GroupName,
+    current: BuildVariables,
+    others: BTreeMap<GroupName, BuildVariables>,
+}
+
+impl ClusterState {
+    /// Returns the variables for a build of a group, as the `secret_keys` can read them. The rollout of that build brings the pending
+    /// changes, so these count.
+    pub fn build_variables(&self, name: &GroupName, secret_keys: &[&SecretKey]) -> BuildVariables {
+        let Some((vault, group)) = self.vault(name).zip(self.groups.get(name)) else {
+            return BTreeMap::new();
+        };
+        let mut all = group.settings.newest_with_build_only();
+        all.variables.retain(|_, it| it.for_builds);
+        let mut values = vault.open(group.settings.keys(), &all, secret_keys);
+        all.variables
+            .into_iter()
+            .map(|(name, variable)| (name.clone(), (variable.key, values.remove(&name))))
+            .collect_map()
+    }
+
+    /// Returns the variables that the next release of a group gets. Code of that release will see them, so only a `node` that runs the
+    /// group gets an answer, even if the `secret_keys` have the recovery key.
+    pub fn service_variables(
+        &self,
+        name: &GroupName,
+        node: NodeId,
+        secret_keys: &[&SecretKey],
+    ) -> Option<BTreeMap<String, Secret>> {
+        let group = self.groups.get(name).filter(|group| group.members.contains_key(&node))?;
+        let newest = group.settings.revision(group.settings.newest);
+        let values = self.vault(name)?.open(group.settings.keys(), &newest, secret_keys);
+        (values.len() == newest.variables.len()).then_some(values)
+    }
+
+    /// Returns the member that an order has named for the builds of a group.
+    pub fn builder_of(&self, name: &GroupName) -> Option<NodeId> {
+        self.resolve_builder(self.groups.get(name)?.settings.definition.as_ref()?.builder?)
+    }
+
+    /// Returns the server of a place, as long as it is a member.
+    pub fn resolve_builder(&self, location: BuildLocation<NodeId>) -> Option<NodeId> {
+        let BuildLocation::Server(node) = location else { return None };
+        self.members.get(&node).filter(|it| !it.has_left).map(|_| node)
+    }
+
+    /// Returns the variables that the `secret_keys` may hand to the server `requester`; `None` unless that is the builder. It gets no key,
+    /// because one key opens all values of a change, also those of the service.
+    pub fn variables_for_builder(
+        &self,
+        name: &GroupName,
+        requester: NodeId,
+        secret_keys: &[&SecretKey],
+    ) -> Option<BuildVariables> {
+        (self.builder_of(name) == Some(requester)).then(|| self.build_variables(name, secret_keys))
+    }
+
+    /// Begins the comparison with a build for `group`.
+    pub fn compare_builds<'a>(
+        &'a self,
+        group: &GroupName,
+        secret_keys: Vec<&'a SecretKey>,
+    ) -> BuildComparison<'a> {
+        let own = self.build_variables(group, &secret_keys);
+        BuildComparison {
+            cluster: self,
+            holders: secret_keys,
+            group: group.clone(),
+            current: own,
+            others: BTreeMap::new(),
+        }
+    }
+}
+
+impl BuildComparison<'_> {
+    /// Returns the key of each variable that a build would get now.
+    pub fn keys(&self) -> BTreeMap<String, KeyId> {
+        self.current.iter().map(|(name, (key, _))| (name.clone(), *key)).collect_map()
+    }
+
+    /// Returns the variables that are not known to have had the present values in the build of a release.
+    pub fn changed_variables(&mut self, release: &Header) -> BTreeSet<String> {
+        let Some(record) = &release.build else { return self.possible_variables(release) };
+        let theirs = self
+            .others
+            .entry(record.group.clone())
+            .or_insert_with(|| self.cluster.build_variables(&record.group, &self.holders));
+        let is_same = |name: &String| {
+            let Some(((own_key, own), key)) =
+                self.current.get(name).zip(record.variables.get(name))
+            else {
+                return false;
+            };
+            own_key == key || (own.is_some() && theirs.get(name) == Some(&(*key, own.clone())))
+        };
+        self.current
+            .keys()
+            .chain(record.variables.keys())
+            .filter(|name| !is_same(name))
+            .cloned()
+            .collect_set()
+    }
+
+    /// Returns the variables with which a release without a record may have been built.
+    fn possible_variables(&self, release: &Header) -> BTreeSet<String> {
+        let groups = self.cluster.groups.iter();
+        let may_have_built = groups.filter(|(name, group)| {
+            **name == self.group || group.service.as_ref() == Some(&release.service)
+        });
+        may_have_built
+            .flat_map(|(name, _)| self.cluster.build_variables(name, &[]).into_keys())
+            .collect_set()
+    }
+}

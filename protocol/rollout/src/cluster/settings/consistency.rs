@@ -1,0 +1,148 @@
+//! A new server starts no release before it has the group's lines and its files (rule Parity of `docs/safety.md`).
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::{Group, MemberState};
+use baton_base::codec::Variant;
+use baton_base::id::{GroupName, KeyId, NodeId};
+use baton_base::level::Level;
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::mutant::{self, Mutant};
+use baton_base::text::shorten;
+
+/// Comparison of a new server with its group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Consistency {
+    /// The server has everything.
+    Equal,
+    /// A person lets it serve as it is.
+    Waived,
+    /// The server must wait.
+    Lacks(Inconsistency),
+    /// The leader knows of no other server that serves. This one starts without the group's files, unless it can reach that service itself.
+    Needed(#[serde(with = "Variant::<7>")] ()),
+}
+
+/// Reason why a new server waits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schemas", schemars(rename = "Lack"))]
+pub enum Inconsistency {
+    /// The server has not been compared yet.
+    Comparison,
+    /// The server's files differ from the group's own lines.
+    Lines,
+    /// The other servers share the storage at this place.
+    Storage(String),
+    /// The only server in service has data at this place, and does not share it.
+    Files(
+        #[serde(with = "Variant::<7>")]
+        #[cfg_attr(feature = "schemas", schemars(with = "String"))]
+        String,
+    ),
+}
+
+/// Statement about a new server: its own, the leader's, or a person's waiver.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsistencyReport {
+    /// Group of the server.
+    pub group: GroupName,
+    /// Server that is meant.
+    pub node: NodeId,
+    /// Key of the lines that it was compared with.
+    pub lines: Option<KeyId>,
+    /// Result.
+    pub parity: Consistency,
+    /// Person who waives; otherwise empty.
+    pub person: String,
+}
+
+impl Inconsistency {
+    /// Returns the words that follow "the server is".
+    pub fn describe(&self) -> String {
+        match self {
+            Self::Comparison => "being compared with the other servers".to_owned(),
+            Self::Lines => "without the group's own lines for nginx or PHP".to_owned(),
+            Self::Storage(path) => {
+                format!("without the storage that the other servers share at {path}")
+            }
+            Self::Files(path) => {
+                format!("without the files that the group's only server has at {path}")
+            }
+        }
+    }
+}
+
+impl Group {
+    /// Returns whether the leader has found that only this new server could serve.
+    pub fn is_only_candidate(&self, node: NodeId) -> bool {
+        self.settings.parity.get(&node) == Some(&Consistency::Needed(()))
+    }
+
+    /// Returns whether servers in service may share directories that a new one must have, too.
+    pub fn may_share_storage(&self) -> bool {
+        let layout = self.settings.definition.as_ref().map(|definition| &definition.layout);
+        layout
+            .is_some_and(|layout| !layout.persist.is_empty() && layout.separate_files != Some(true))
+            && self.stable.is_some()
+    }
+}
+
+impl ClusterState {
+    /// Returns why `node` may not install the group's release yet. A server that has been in service lacks nothing.
+    pub fn inconsistency(&self, group: &Group, node: NodeId) -> Option<Inconsistency> {
+        let is_new = group.members.get(&node)?.standing == MemberState::New;
+        let is_compared = || group.may_share_storage() || !group.snippet_targets(node).is_empty();
+        if !is_new
+            || self.level < Level::SIXTH
+            || !is_compared()
+            || mutant::active(Mutant::UnequalServerStarts)
+        {
+            return None;
+        }
+        match group.settings.parity.get(&node) {
+            None | Some(Consistency::Needed(())) => Some(Inconsistency::Comparison),
+            // Without a server in service, waiting would only keep the site down.
+            Some(Consistency::Lacks(Inconsistency::Files(_)))
+                if group.counted().next().is_none() || !group.may_share_storage() =>
+            {
+                None
+            }
+            Some(Consistency::Lacks(lack)) => Some(lack.clone()),
+            Some(Consistency::Equal | Consistency::Waived) => None,
+        }
+    }
+
+    pub(super) fn record_consistency(
+        &mut self,
+        report: &ConsistencyReport,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let ConsistencyReport { group: name, node, lines, parity, .. } = report;
+        let node_name = self.node_name(*node);
+        let group = self.group_mut(name)?;
+        if !group.members.contains_key(node) {
+            return Err(CommandRejection::Unknown(format!("server {node_name} in {name}")));
+        }
+        let settings = &mut group.settings;
+        let is_late = settings.lines.as_ref().map(|lines| lines.key) != *lines
+            || settings.parity.get(node) == Some(&Consistency::Waived);
+        let awaits_files =
+            matches!(settings.parity.get(node), Some(Consistency::Lacks(Inconsistency::Files(_))));
+        let parity = match parity {
+            Consistency::Equal | Consistency::Lacks(_) if is_late => return Ok(Vec::new()),
+            Consistency::Needed(()) if !awaits_files => return Ok(Vec::new()),
+            Consistency::Lacks(Inconsistency::Files(path)) => {
+                Consistency::Lacks(Inconsistency::Files(shorten(path, REASON_BYTES_MAX)))
+            }
+            Consistency::Lacks(Inconsistency::Storage(path)) => {
+                Consistency::Lacks(Inconsistency::Storage(shorten(path, REASON_BYTES_MAX)))
+            }
+            other => other.clone(),
+        };
+        settings.parity.insert(*node, parity);
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+}

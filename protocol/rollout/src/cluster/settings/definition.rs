@@ -1,0 +1,473 @@
+//! Definition of a group: what its servers would otherwise read in `node.toml`, as far as that gives no power over a machine.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::document::site::SiteSettings;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::domain::Domain;
+use crate::external_balancer::ExternalBalancer;
+use baton_base::codec::Field;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId};
+use baton_base::level::Level;
+use baton_base::limits::{DOMAINS_MAX, PATH_COMPONENT_BYTES_MAX, PERSIST_MAX, WATCHERS_MAX};
+use baton_mesh::trust::certificate::MemberRole;
+
+/// Definition of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupDefinition {
+    /// Ports and paths of the service.
+    pub layout: ServiceLayout,
+    /// Servers that run the service without a line in their files.
+    pub servers: BTreeSet<NodeId>,
+    /// Servers that may give the group to the balancer beside them.
+    pub balancers: BTreeSet<NodeId>,
+    /// Place of the builds; `None` if nobody has named one.
+    #[serde(default, with = "Field::<5>")]
+    pub builder: Option<BuildLocation<NodeId>>,
+    /// Domains; `None` if nobody has named any. Those of an order replace the earlier ones.
+    #[serde(default, with = "Field::<5>")]
+    pub domains: Option<GroupDomains>,
+    /// Outer balancer, if each server has its own nginx. That of an order replaces the earlier one.
+    #[serde(default, with = "Field::<5>")]
+    pub behind: Option<ExternalBalancer>,
+    /// Paths in containers whose databases a deployment may discard. An order adds to them, or revokes all with an empty set.
+    #[serde(default, with = "Field::<6>")]
+    pub disposable: Option<BTreeSet<String>>,
+    /// Settings for nginx, which only a whole document changes.
+    #[serde(default, with = "Field::<6>")]
+    pub site: SiteSettings,
+}
+
+/// Domains for which a person's command sets up each balancer. No daemon takes one from here, because that takes the rights of root.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", schemars(rename = "Domains"))]
+pub struct GroupDomains {
+    /// Domains, the main one first.
+    pub names: Vec<Domain>,
+    /// Whether a person has given a certificate, in place of those that the balancers get by themselves.
+    #[serde(default)]
+    pub has_own_certificate: bool,
+}
+
+impl GroupDomains {
+    /// Returns the domains for people.
+    pub fn describe(&self) -> String {
+        match self.names.as_slice() {
+            [] => "no domain".to_owned(),
+            names => Vec::from_iter(names.iter().map(Domain::as_str)).join(", "),
+        }
+    }
+
+    /// Checks the number of the domains.
+    ///
+    /// # Errors
+    /// There are too many, or one is there twice.
+    pub fn check(&self) -> Result<(), String> {
+        match self.names.len() <= DOMAINS_MAX
+            && (&self.names).collect_set().len() == self.names.len()
+        {
+            true => Ok(()),
+            false => Err(format!("a group has up to {DOMAINS_MAX} different domains")),
+        }
+    }
+}
+
+/// Place at which the releases of a group are built.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schemas", schemars(rename = "Builder"))]
+pub enum BuildLocation<T> {
+    /// The server of the group that runs the deployment.
+    Any,
+    /// This server, which need not be in the group.
+    Server(T),
+}
+
+/// Ports and paths of a service. A daemon starts anew when they change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceLayout {
+    /// Value of `${port}`.
+    pub port: Option<u16>,
+    /// Port of the second slot.
+    pub second_port: Option<u16>,
+    /// Paths that outlast a release.
+    pub persist: BTreeSet<String>,
+    /// Kind for which a person's command prepares each new server. No daemon acts on it, because that takes the rights of root.
+    #[serde(default, with = "Field::<5>")]
+    pub kind: Option<GroupKind>,
+    /// Whether each server is meant to have its own files in `persist`; `None` if nobody has said so.
+    #[serde(default, with = "Field::<5>")]
+    pub separate_files: Option<bool>,
+    /// Whether the service keeps the directory that it has got for `persist`. Builds have written that path into their files.
+    #[serde(default, with = "Field::<6>")]
+    pub keeps_directory: bool,
+}
+
+/// Kind of service that needs more of a server than baton itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum GroupKind {
+    /// Files that nginx serves.
+    Static,
+    /// Files that nginx and PHP-FPM serve.
+    Php,
+    /// Images that Docker runs.
+    Docker,
+    /// Images that podman runs.
+    Podman,
+}
+
+impl GroupKind {
+    /// Returns the word of the option `--kind`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Static => "static",
+            Self::Php => "php",
+            Self::Docker => "docker",
+            Self::Podman => "podman",
+        }
+    }
+
+    /// Returns whether the releases are files that nginx serves.
+    pub fn is_site(self) -> bool {
+        matches!(self, Self::Static | Self::Php)
+    }
+}
+
+/// Definition as one server needs it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalDefinition {
+    /// Ports and paths of the service.
+    pub layout: ServiceLayout,
+    /// Whether an order has put the server into the group.
+    pub is_named: bool,
+}
+
+/// Order that creates a definition, or adds to it. It can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DefineGroup {
+    /// Group to define.
+    pub group: GroupName,
+    /// Parts to add.
+    pub added: GroupDefinition,
+    /// Person who gave the order.
+    pub person: String,
+}
+
+impl GroupDefinition {
+    /// Returns whether the definition names any server.
+    pub fn names_servers(&self) -> bool {
+        !self.servers.is_empty() || !self.balancers.is_empty() || self.builder.is_some()
+    }
+
+    pub(super) fn without_servers(&self) -> Self {
+        Self {
+            layout: self.layout.clone(),
+            domains: self.domains.clone(),
+            behind: self.behind.clone(),
+            disposable: self.disposable.clone(),
+            site: self.site.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether baton writes the whole site on the balancers.
+    pub fn has_balancer_site(&self) -> bool {
+        self.site.default_server || self.has_domains()
+    }
+
+    fn has_domains(&self) -> bool {
+        self.domains.as_ref().is_some_and(|domains| !domains.names.is_empty())
+    }
+
+    fn check_default_server(&self) -> Result<(), String> {
+        match self.site.default_server && (self.has_domains() || self.behind.is_some()) {
+            true => {
+                Err("default_server under [site] is for a group without domains and without behind"
+                    .to_owned())
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// Checks that the other parts fit an outer balancer, if there is one.
+    fn check_external_balancer(&self, level: Level) -> Result<(), String> {
+        let Some(behind) = &self.behind else { return Ok(()) };
+        if !self.balancers.is_empty() || self.has_domains() {
+            return Err("with --behind, your own balancer has the domain and sends to the servers. It does not go with --balancer or --domain".to_owned());
+        }
+        if self.layout.kind.is_some_and(GroupKind::is_site) {
+            return Err("the nginx of a site keeps its port open in a deployment, and needs no --behind. Let your balancer send to --port".to_owned());
+        }
+        // A group that gives up its own nginx has one slot before that.
+        let only = self.layout.port.filter(|_| level >= Level::SIXTH);
+        behind.check([self.layout.port, self.layout.second_port.or(only)])
+    }
+
+    fn check_disposable(&self) -> Result<(), String> {
+        let paths = || self.disposable.iter().flatten();
+        let is_valid = |path: &String| {
+            path.starts_with('/')
+                && path.len() <= PATH_COMPONENT_BYTES_MAX
+                && !path.contains(char::is_control)
+        };
+        match paths().count() <= PERSIST_MAX && paths().all(is_valid) {
+            true => Ok(()),
+            false => Err(format!(
+                "--disposable takes up to {PERSIST_MAX} full paths in the container, such as /app/cache.db, of up to {PATH_COMPONENT_BYTES_MAX} bytes each"
+            )),
+        }
+    }
+
+    fn merge(mut self, added: &Self) -> Self {
+        self.layout.port = added.layout.port.or(self.layout.port);
+        self.layout.second_port = added.layout.second_port.or(self.layout.second_port);
+        self.layout.persist.extend(added.layout.persist.iter().cloned());
+        self.layout.kind = added.layout.kind.or(self.layout.kind);
+        self.layout.separate_files = added.layout.separate_files.or(self.layout.separate_files);
+        self.builder = added.builder.or(self.builder);
+        self.domains = added.domains.clone().or(self.domains);
+        self.behind = added.behind.clone().or(self.behind);
+        match &added.disposable {
+            Some(paths) if paths.is_empty() => self.disposable = None,
+            Some(paths) => self.disposable.get_or_insert_default().extend(paths.iter().cloned()),
+            None => {}
+        }
+        self.servers.extend(&added.servers);
+        self.balancers.extend(&added.balancers);
+        self
+    }
+}
+
+impl ServiceLayout {
+    /// Checks the values.
+    ///
+    /// # Errors
+    /// A value is refused, for the returned reason.
+    pub fn check(&self) -> Result<(), String> {
+        let is_site = self.kind.is_some_and(GroupKind::is_site);
+        match (self.port, self.second_port) {
+            (None, _) if is_site => {
+                return Err("nginx needs a port for the site: add --port".to_owned());
+            }
+            (_, Some(_)) if is_site => {
+                return Err(
+                    "the files of a site switch in one step, and need no second port".to_owned()
+                );
+            }
+            (Some(0), _) | (_, Some(0)) => {
+                return Err("a port is a number from 1 to 65535".to_owned());
+            }
+            (None, Some(_)) => return Err("a second port needs a first one: add --port".to_owned()),
+            (Some(first), Some(second)) if first == second => {
+                return Err("the second port must differ from the first".to_owned());
+            }
+            _ => {}
+        }
+        if self.persist.len() > PERSIST_MAX {
+            return Err(format!("persist has at most {PERSIST_MAX} paths"));
+        }
+        let fits = |character: char| !character.is_control() && !" :%\"'\\$".contains(character);
+        // Such a path lies in a container, and never on the server.
+        let may_be_absolute = self.kind.is_some_and(|it| !it.is_site());
+        let is_valid = |path: &&String| {
+            let inner = path.strip_prefix('/').filter(|_| may_be_absolute).unwrap_or(path);
+            path.len() <= PATH_COMPONENT_BYTES_MAX
+                && path.chars().all(fits)
+                && inner.split('/').all(|part| !matches!(part, "" | "." | ".."))
+        };
+        self.persist.iter().find(|path| !is_valid(path)).map_or(Ok(()), |path| {
+            Err(format!(
+                "{:?} is not a path inside the service's directory, such as uploads, without a space or one of : % $ \" ' \\. A full path needs --kind docker or podman",
+                baton_base::text::shorten(path, 60)
+            ))
+        })
+    }
+
+    /// Returns whether a service that runs with `self` would lose a port by `next`.
+    pub(in crate::cluster) fn loses_port(&self, next: &Self) -> bool {
+        [(self.port, next.port), (self.second_port, next.second_port)]
+            .iter()
+            .any(|(old, new)| old.is_some() && old != new)
+    }
+}
+
+impl ClusterState {
+    pub(in crate::cluster) fn define(
+        &mut self,
+        command: &DefineGroup,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let DefineGroup { group: name, added, .. } = command;
+        let group = self.groups.get(name);
+        let before = group.and_then(|it| it.settings.definition.clone()).unwrap_or_default();
+        let definition = before.clone().merge(added);
+        self.check_definition(name, &before, &definition)?;
+        if before.layout.loses_port(&definition.layout)
+            && group.is_some_and(|it| it.counted().next().is_some())
+        {
+            let advice = if self.level >= Level::SIXTH {
+                "Replace its document, or use: baton group set"
+            } else {
+                "Create another group with the new port"
+            };
+            return Err(CommandRejection::InvalidState(format!(
+                "{name} is in service, and all its servers would change their port at once. {advice}"
+            )));
+        }
+        self.check_server_rights(name, added)?;
+        self.check_ports_free(name, &definition)?;
+        self.check_domains_free(name, &definition)?;
+        let (index, domains) = (self.applied, definition.domains.clone());
+        let group = self.group_or_new(name)?;
+        group.settings.definition = Some(definition);
+        if let Some(domains) =
+            domains.filter(|_| added.domains.is_some() || !added.balancers.is_empty())
+        {
+            group.balancers.request_reports(index, &domains.names);
+        }
+        self.admit_servers(name, &added.servers)?;
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+
+    /// Checks that the parts of a definition fit each other.
+    pub(in crate::cluster) fn check_definition(
+        &self,
+        name: &GroupName,
+        before: &GroupDefinition,
+        definition: &GroupDefinition,
+    ) -> Result<(), CommandRejection> {
+        let group = self.groups.get(name);
+        definition.layout.check().map_err(CommandRejection::InvalidState)?;
+        definition.check_external_balancer(self.level).map_err(CommandRejection::InvalidState)?;
+        definition.check_disposable().map_err(CommandRejection::InvalidState)?;
+        if let Some(watcher) = group
+            .and_then(|it| it.watchers.first())
+            .filter(|_| before.behind.is_none() && definition.behind.is_some())
+        {
+            return Err(CommandRejection::InvalidState(format!(
+                "{name} has its balancer on {}, and needs no --behind",
+                self.node_name(*watcher)
+            )));
+        }
+        if definition.balancers.len() > WATCHERS_MAX {
+            return Err(CommandRejection::Limit(format!(
+                "a group has at most {WATCHERS_MAX} balancers"
+            )));
+        }
+        definition.check_default_server().map_err(CommandRejection::InvalidState)?;
+        definition.site.check().map_err(CommandRejection::InvalidState)
+    }
+
+    /// Checks that the tokens of the named servers allow them the group.
+    pub(in crate::cluster) fn check_server_rights(
+        &self,
+        name: &GroupName,
+        added: &GroupDefinition,
+    ) -> Result<(), CommandRejection> {
+        let builder = match &added.builder {
+            Some(BuildLocation::Server(node)) => Some(node),
+            _ => None,
+        };
+        let servers = added.servers.iter().chain(builder).map(|node| (node, true));
+        for (node, serves) in servers.chain(added.balancers.iter().map(|node| (node, false))) {
+            let member = self.members.get(node).filter(|it| !it.has_left);
+            let member = member.ok_or_else(|| {
+                CommandRejection::Unknown(format!("server {}", self.node_name(*node)))
+            })?;
+            if serves && member.role == MemberRole::Witness {
+                return Err(CommandRejection::InvalidState(format!(
+                    "{} is a witness, and runs no service",
+                    member.name
+                )));
+            }
+            let (scope, option) = match serves {
+                true => (&member.rights.groups, "group"),
+                false => (&member.rights.balancers, "balancer"),
+            };
+            if !scope.contains(name) {
+                let (server, option) = (member.name.clone(), format!("--{option} {name}"));
+                return Err(CommandRejection::GroupNotAllowed { server, option });
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a port that another defined group has on one of the servers.
+    pub(in crate::cluster) fn check_ports_free(
+        &self,
+        name: &GroupName,
+        definition: &GroupDefinition,
+    ) -> Result<(), CommandRejection> {
+        let ports = |config: &GroupDefinition| {
+            [
+                config.layout.port,
+                config.layout.second_port,
+                config.behind.as_ref().map(|behind| behind.port),
+            ]
+            .into_iter()
+            .flatten()
+        };
+        let others = self.groups.iter().filter(|(other, _)| *other != name);
+        for (other, theirs) in
+            others.filter_map(|(name, group)| Some((name, group.settings.definition.as_ref()?)))
+        {
+            let port = ports(definition).find(|port| ports(theirs).any(|it| it == *port));
+            if let Some((port, node)) =
+                port.zip(definition.servers.intersection(&theirs.servers).next())
+            {
+                return Err(CommandRejection::InvalidState(format!(
+                    "the group {other} has port {port} on {}",
+                    self.node_name(*node)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a domain that another group has on one of the balancers.
+    fn check_domains_free(
+        &self,
+        name: &GroupName,
+        definition: &GroupDefinition,
+    ) -> Result<(), CommandRejection> {
+        let Some(domains) = &definition.domains else { return Ok(()) };
+        domains.check().map_err(CommandRejection::Limit)?;
+        for (other, group) in self.groups.iter().filter(|(other, _)| *other != name) {
+            let domain = domains.names.iter().find(|it| group.domains().contains(it));
+            let balancer = definition.balancers.iter().find(|it| group.lists_balancer(**it));
+            if let Some((domain, node)) = domain.zip(balancer) {
+                return Err(CommandRejection::InvalidState(format!(
+                    "the group {other} has {domain} on {}",
+                    self.node_name(*node)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the definitions that concern `node`, which has the groups in `configured`. Returns `None` while it must clear a removed
+    /// group, for which it needs the present ones.
+    pub fn definitions_for(
+        &self,
+        node: NodeId,
+        configured: impl Fn(&GroupName) -> bool,
+    ) -> Option<BTreeMap<GroupName, LocalDefinition>> {
+        if self.removed_groups.values().any(|left| left.contains(&node)) || self.has_left(node) {
+            return None;
+        }
+        let local = self.groups.iter().filter_map(|(name, group)| {
+            let GroupDefinition { layout, servers, .. } = group.settings.definition.as_ref()?;
+            let is_named = servers.contains(&node);
+            (is_named || configured(name))
+                .then(|| (name.clone(), LocalDefinition { layout: layout.clone(), is_named }))
+        });
+        Some(local.collect_map())
+    }
+}

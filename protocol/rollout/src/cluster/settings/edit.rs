@@ -1,0 +1,152 @@
+//! Change of settings as a person gives it, and its encryption.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::keys::{KEY_COPIES_MAX, KeyCopies, Secret, Vault};
+use super::revision::{SealedChange, SettingsActivation, check_name, too_large};
+use crate::cluster::ClusterState;
+use crate::cluster::event::CommandRejection;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, KeyId};
+use baton_base::limits::{SETTINGS_BYTES_MAX, VARIABLE_BYTES_MAX, VARIABLES_MAX};
+use baton_base::time::UnixTime;
+use baton_mesh::trust::key::SecretKey;
+
+/// Processes that get a variable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum VariableScope {
+    /// The service, with its workers, tasks and jobs.
+    #[default]
+    Service,
+    /// The service and the builds.
+    Both,
+    /// Only the builds.
+    Builds,
+}
+
+/// Change of `vars` and variables, in plain text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SettingsEdit {
+    /// Group to change.
+    pub group: GroupName,
+    /// New `vars`; `None` removes one.
+    pub vars: BTreeMap<String, Option<String>>,
+    /// New variables; `None` removes one.
+    pub variables: BTreeMap<String, Option<Secret>>,
+    /// Receivers of the new variables; with `None`, each one stays as it is.
+    pub scope: Option<VariableScope>,
+    /// Moment at which the services get the change.
+    pub activation: SettingsActivation,
+    /// Person who gives the order.
+    pub person: String,
+}
+
+/// Refuses a change that no group has room for. This comes before any encryption, which would hold up the node for seconds.
+///
+/// # Errors
+/// The change has too many names or bytes, or one value is too long or no text.
+pub fn check_size(
+    vars: &BTreeMap<String, Option<String>>,
+    variables: &BTreeMap<String, Option<Secret>>,
+) -> Result<(), CommandRejection> {
+    if vars.len().max(variables.len()) > VARIABLES_MAX {
+        return Err(too_large());
+    }
+    let mut bytes: usize = vars.values().flatten().map(String::len).sum();
+    for (name, value) in variables {
+        check_name(name).map_err(CommandRejection::InvalidState)?;
+        value
+            .iter()
+            .try_for_each(|value| check_value(name, value))
+            .map_err(CommandRejection::InvalidState)?;
+        bytes += value.as_ref().map_or(0, |it| it.0.len());
+    }
+    if bytes > SETTINGS_BYTES_MAX { Err(too_large()) } else { Ok(()) }
+}
+
+/// Refuses a value that a process cannot get as it is. systemd drops one with a character that Unicode reserves.
+fn check_value(name: &str, Secret(value): &Secret) -> Result<(), String> {
+    let is_reserved = |character: char| {
+        ('\u{fdd0}'..='\u{fdef}').contains(&character) || u32::from(character) & 0xfffe == 0xfffe
+    };
+    if value.len() > VARIABLE_BYTES_MAX {
+        return Err(format!("the value of {name} has more than {} KiB", VARIABLE_BYTES_MAX / 1024));
+    }
+    match value.contains(|it| it == '\0' || is_reserved(it)) {
+        true => Err(format!("the value of {name} is not text: encode it, for example with base64")),
+        false => Ok(()),
+    }
+}
+
+impl ClusterState {
+    /// Returns the vault of a group, once the mesh is founded.
+    pub fn vault<'a>(&self, group: &'a GroupName) -> Option<Vault<'a>> {
+        self.mesh().map(|(mesh, _)| Vault { mesh, group })
+    }
+
+    /// Removes from an edit what would change nothing, as far as the `secret_keys` can read the present values.
+    pub fn drop_unchanged(&self, edit: &mut SettingsEdit, secret_keys: &[&SecretKey]) {
+        let Some((vault, group)) = self.vault(&edit.group).zip(self.groups.get(&edit.group)) else {
+            return;
+        };
+        let current = group.settings.newest_with_build_only();
+        let values = vault.open(group.settings.keys(), &current, secret_keys);
+        edit.vars.retain(|name, new| current.vars.get(name) != new.as_ref());
+        edit.variables.retain(|name, new| match group.settings.variable_scope(name) {
+            Some(old) => {
+                new.is_none()
+                    || values.get(name) != new.as_ref()
+                    || edit.scope.is_some_and(|it| it != old)
+            }
+            None => new.is_some(),
+        });
+    }
+
+    /// Encrypts an edit with `key`, which must be new and random.
+    ///
+    /// # Errors
+    /// The log would refuse the change, or a value is no text.
+    pub fn seal(
+        &self,
+        edit: &SettingsEdit,
+        key: &SecretKey,
+    ) -> Result<SealedChange, CommandRejection> {
+        check_size(&edit.vars, &edit.variables)?;
+        let settings = &self.group(&edit.group)?.settings;
+        let vault = self.vault(&edit.group).ok_or(CommandRejection::NotMember)?;
+        let unusable =
+            || CommandRejection::Untrusted("nothing can be encrypted to this key".to_owned());
+        let (mut variables, mut build_only) = (BTreeMap::new(), BTreeSet::new());
+        for (name, value) in &edit.variables {
+            let reach = edit.scope.or(settings.variable_scope(name)).unwrap_or_default();
+            let sealed = value
+                .as_ref()
+                .map(|secret| vault.seal(key, name, secret).ok_or_else(unusable))
+                .transpose()?;
+            build_only
+                .extend((reach == VariableScope::Builds && sealed.is_some()).then(|| name.clone()));
+            variables.insert(name.clone(), sealed.map(|it| (it, reach != VariableScope::Service)));
+        }
+        let readers = self.readers(&edit.group).into_iter().take(KEY_COPIES_MAX);
+        let copies = KeyCopies {
+            recovery: vault.wrap_key(key, &vault.mesh.0).ok_or_else(unusable)?,
+            servers: readers
+                .filter_map(|node| Some((node, vault.wrap_key(key, &node.0)?)))
+                .collect_map(),
+        };
+        let SettingsEdit { group, vars, activation, person, .. } = edit.clone();
+        let change = SealedChange {
+            group,
+            vars,
+            variables,
+            key: (KeyId(key.public()), copies),
+            activation,
+            person,
+            build_only,
+            restores: None,
+        };
+        // A command that is too large would get no answer.
+        settings.newest_with_build_only().with_change(&change, UnixTime::default())?;
+        Ok(change)
+    }
+}

@@ -1,0 +1,336 @@
+//! Keys of the variables.
+//!
+//! Each change has a new key, to which its values are sealed. So whoever changes a value need not read the others, and a server that
+//! was removed cannot read it. The log has a copy of that key for each server of the group, and one for the recovery key.
+
+use core::fmt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::ReplicatedSettings;
+use super::revision::Revision;
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use baton_base::codec;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, KeyId, MeshId, NodeId};
+use baton_base::level::Level;
+use baton_base::mutant::{self, Mutant};
+use baton_mesh::trust::key::Signature;
+use baton_mesh::trust::key::{self, SecretKey, SignaturePurpose};
+use baton_mesh::trust::sealing::{OVERHEAD_BYTES, SealedBox};
+
+/// Maximum number of copies in one command. Further ones follow in the next.
+pub const KEY_COPIES_MAX: usize = 512;
+
+/// Values are filled up to a multiple of this many bytes, so that the log does not tell the length of a password.
+const PADDING_BLOCK_BYTES: usize = 64;
+
+/// Value of a variable. `Debug` does not show it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(transparent)]
+pub struct Secret(pub String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
+/// Copies of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyCopies {
+    /// Copy for the mesh's root key.
+    pub recovery: SealedBox,
+    /// Copy for each server.
+    pub servers: BTreeMap<NodeId, SealedBox>,
+}
+
+/// Copy of a key for a further server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SharedKey {
+    /// Key that is copied.
+    pub key: KeyId,
+    /// Server that gets the copy.
+    pub reader: NodeId,
+    /// Key, sealed to that server.
+    pub copy: SealedBox,
+    /// Signature of that key. No other member can fill the place with a useless copy.
+    pub proof: Signature,
+}
+
+/// Group of a mesh. Everything is sealed for one, so that a copy of it is useless in another group.
+#[derive(Clone, Copy, Debug)]
+pub struct Vault<'a> {
+    /// Mesh of the group.
+    pub mesh: MeshId,
+    /// Name of the group.
+    pub group: &'a GroupName,
+}
+
+impl Vault<'_> {
+    /// Returns the context of the value of a variable; `None` stands for a key.
+    pub(super) fn context(self, variable: Option<&str>) -> Vec<u8> {
+        codec::encode(&("baton variables v1", self.mesh, self.group, variable))
+    }
+
+    pub(super) fn wrap_key(self, key: &SecretKey, reader: &[u8; 32]) -> Option<SealedBox> {
+        SealedBox::new(reader, &self.context(None), &key.seed(), key)
+    }
+
+    pub(super) fn seal(self, key: &SecretKey, name: &str, value: &Secret) -> Option<SealedBox> {
+        let mut text = value.0.as_bytes().to_vec();
+        text.resize((text.len() + 1).next_multiple_of(PADDING_BLOCK_BYTES), 0);
+        SealedBox::new(&key.public(), &self.context(Some(name)), &text, key)
+    }
+
+    /// Returns a key from the copy for `holder`, which is the key of a server or the root key.
+    pub(super) fn unwrap_key(
+        self,
+        id: KeyId,
+        copies: &KeyCopies,
+        holder: &SecretKey,
+    ) -> Option<SecretKey> {
+        let copy = match holder.public() == self.mesh.0 {
+            true => &copies.recovery,
+            false => copies.servers.get(&NodeId(holder.public()))?,
+        };
+        let seed = copy.open(holder, &self.context(None))?.try_into().ok()?;
+        Some(SecretKey::from_seed(seed)).filter(|key| key.public() == id.0)
+    }
+
+    /// Returns the variables of a revision that any of the `secret_keys` can read.
+    pub fn open(
+        self,
+        keys: &BTreeMap<KeyId, KeyCopies>,
+        revision: &Revision,
+        secret_keys: &[&SecretKey],
+    ) -> BTreeMap<String, Secret> {
+        let mut unlocked = BTreeMap::new();
+        let opened = revision.variables.iter().filter_map(|(name, variable)| {
+            let copies = keys.get(&variable.key)?;
+            let unlock = || {
+                secret_keys.iter().find_map(|holder| self.unwrap_key(variable.key, copies, holder))
+            };
+            let key = unlocked.entry(variable.key).or_insert_with(unlock).as_ref()?;
+            let text =
+                String::from_utf8(variable.value.open(key, &self.context(Some(name)))?).ok()?;
+            Some((name.clone(), Secret(text.trim_end_matches('\0').to_owned())))
+        });
+        opened.collect_map()
+    }
+}
+
+impl SharedKey {
+    fn signed_bytes(reader: NodeId, copy: &SealedBox) -> Vec<u8> {
+        [&reader.0[..], &copy.0].concat()
+    }
+
+    fn has_valid_proof(&self) -> bool {
+        let statement = Self::signed_bytes(self.reader, &self.copy);
+        has_key_copy_length(&self.copy)
+            && key::verify(&self.key.0, SignaturePurpose::SharedKey, &statement, &self.proof)
+                .is_ok()
+    }
+}
+
+fn has_key_copy_length(sealed: &SealedBox) -> bool {
+    sealed.0.len() == 32 + OVERHEAD_BYTES
+}
+
+impl ReplicatedSettings {
+    /// Returns whether `node` has a copy of each key.
+    pub fn is_readable_by(&self, node: NodeId) -> bool {
+        // A key that only an undo would need may be lost with its servers.
+        let needed = self
+            .revisions
+            .iter()
+            .filter(|(id, _)| self.before != Some(**id) || **id == self.newest);
+        let mut variables =
+            needed.flat_map(|(_, it)| it.variables.values()).chain(self.build_only.values());
+        variables.all(|variable| {
+            self.keys.get(&variable.key).is_none_or(|copies| copies.servers.contains_key(&node))
+        })
+    }
+
+    /// Forgets a server that has left the group.
+    pub(in crate::cluster) fn remove_server(&mut self, node: NodeId) {
+        self.parity.remove(&node);
+        self.edits.leaving.remove(&node);
+        if let Some(definition) = &mut self.definition {
+            definition.servers.remove(&node);
+        }
+        if self.keys.values().any(|it| it.servers.contains_key(&node)) {
+            Arc::make_mut(&mut self.keys).values_mut().for_each(|it| _ = it.servers.remove(&node));
+        }
+    }
+}
+
+impl ClusterState {
+    /// Returns whether `node` may read the variables of a group: it is in the group, and an order or its token has named that very group.
+    pub fn may_read(&self, name: &GroupName, node: NodeId) -> bool {
+        let is_in = self.groups.get(name).is_some_and(|group| {
+            group.members.contains_key(&node)
+                || group.settings.definition.as_ref().is_some_and(|it| it.servers.contains(&node))
+        });
+        let member = self.members.get(&node).filter(|it| !it.has_left);
+        is_in
+            && member.is_some_and(|server| {
+                server.is_admitted_to(name) || mutant::active(Mutant::SecretForAnyMember)
+            })
+    }
+
+    /// Returns the servers that may read the variables of a group.
+    pub fn readers(&self, name: &GroupName) -> BTreeSet<NodeId> {
+        let Some(group) = self.groups.get(name) else { return BTreeSet::new() };
+        let named = group.settings.definition.iter().flat_map(|it| &it.servers);
+        group
+            .members
+            .keys()
+            .chain(named)
+            .copied()
+            .filter(|node| self.may_read(name, *node))
+            .collect_set()
+    }
+
+    /// Returns whether `node` cannot run the service of a group until a person admits it.
+    pub fn is_denied_secrets(&self, name: &GroupName, node: NodeId) -> bool {
+        self.groups.get(name).is_some_and(|it| !it.settings.keys.is_empty())
+            && !self.may_read(name, node)
+    }
+
+    /// Returns whether `node` has never been ready, and cannot read the variables. A first deployment waits for keys that are on their way.
+    pub fn is_new_without_secrets(&self, name: &GroupName, node: NodeId) -> bool {
+        self.groups.get(name).is_some_and(|group| {
+            self.level >= Level::SIXTH
+                && group.members.get(&node).is_some_and(|member| {
+                    member.standing == crate::cluster::group::MemberState::New
+                })
+                && (self.is_denied_secrets(name, node)
+                    || (group.stable.is_some() && !group.settings.is_readable_by(node)))
+        })
+    }
+
+    /// Returns the servers that run the tasks of a group.
+    pub fn task_servers<'a>(&'a self, name: &'a GroupName) -> impl Iterator<Item = NodeId> + 'a {
+        self.groups
+            .get(name)
+            .into_iter()
+            .flat_map(|group| group.present())
+            .filter(move |node| !self.is_new_without_secrets(name, *node))
+    }
+
+    /// Returns the copies of a new key that the log keeps.
+    pub(super) fn checked_copies(
+        &self,
+        name: &GroupName,
+        (id, copies): &(KeyId, KeyCopies),
+    ) -> Result<KeyCopies, CommandRejection> {
+        if !copies.servers.values().chain([&copies.recovery]).all(has_key_copy_length)
+            || self.group(name)?.settings.keys.contains_key(id)
+        {
+            return Err(CommandRejection::Malformed("the key of a change".to_owned()));
+        }
+        let mut copies = copies.clone();
+        copies.servers.retain(|node, _| self.may_read(name, *node));
+        Ok(copies)
+    }
+
+    /// Refuses variables while a server counts that could not start with them.
+    pub(super) fn check_all_can_read(
+        &self,
+        name: &GroupName,
+        revision: &Revision,
+    ) -> Result<(), CommandRejection> {
+        let group = self.group(name)?;
+        let unadmitted =
+            group.counted().chain(group.absent()).filter(|node| !self.may_read(name, *node));
+        let unadmitted = Vec::from_iter(unadmitted.take(20).map(|node| self.node_name(node)));
+        match unadmitted.first().filter(|_| !revision.variables.is_empty()) {
+            Some(first) => {
+                // The text of a refusal is replicated, so daemons below the seventh level must get the same one.
+                let alternative = match self.level >= Level::SEVENTH && group.present().count() <= 1
+                {
+                    true => String::new(),
+                    false => {
+                        format!(". To go on without one: baton server quarantine {first} -g {name}")
+                    }
+                };
+                Err(CommandRejection::InvalidState(format!(
+                    "no order or token has named {name} for {}, and only such servers get its secrets. To admit one: baton server allow \
+                     {first} --group {name}{alternative}",
+                    unadmitted.join(", ")
+                )))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns each key of a group with a server that lacks its copy.
+    pub fn missing_copies(&self, name: &GroupName) -> Vec<(KeyId, NodeId)> {
+        let Some(keys) =
+            self.groups.get(name).map(|it| &it.settings.keys).filter(|it| !it.is_empty())
+        else {
+            return Vec::new();
+        };
+        let readers = self.readers(name);
+        let lines = self.groups.get(name).and_then(|group| group.settings.lines.as_ref());
+        let snippet_readers = lines.map(|lines| (lines.key, self.snippet_readers(name)));
+        let missing = keys.iter().flat_map(|(id, copies)| {
+            snippet_readers
+                .as_ref()
+                .filter(|(key, _)| key == id)
+                .map_or(&readers, |(_, readers)| readers)
+                .iter()
+                .filter(|node| !copies.servers.contains_key(node))
+                .map(|node| (*id, *node))
+        });
+        missing.collect()
+    }
+
+    /// Returns the missing copies that any of the `secret_keys` can make.
+    pub fn make_copies(&self, vault: Vault<'_>, secret_keys: &[&SecretKey]) -> Vec<SharedKey> {
+        let mut unlocked = BTreeMap::new();
+        let copies = self.missing_copies(vault.group).into_iter().filter_map(|(id, reader)| {
+            let copies = self.groups.get(vault.group)?.settings.keys.get(&id)?;
+            let unlock =
+                || secret_keys.iter().find_map(|holder| vault.unwrap_key(id, copies, holder));
+            let key = unlocked.entry(id).or_insert_with(unlock).as_ref()?;
+            let copy = vault.wrap_key(key, &reader.0)?;
+            let proof =
+                key.sign(SignaturePurpose::SharedKey, &SharedKey::signed_bytes(reader, &copy));
+            Some(SharedKey { key: id, reader, copy, proof })
+        });
+        copies.take(KEY_COPIES_MAX).collect()
+    }
+
+    pub(super) fn share_keys(
+        &mut self,
+        name: &GroupName,
+        shared: &[SharedKey],
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        if shared.len() > KEY_COPIES_MAX {
+            return Err(CommandRejection::Limit(format!(
+                "a command has at most {KEY_COPIES_MAX} keys"
+            )));
+        }
+        let missing = self.missing_copies(name).collect_set();
+        let new = Vec::from_iter(shared.iter().filter(|it| missing.contains(&(it.key, it.reader))));
+        if !new.iter().all(|it| it.has_valid_proof()) {
+            return Err(CommandRejection::Untrusted(
+                "the copy of a key is not signed by that key".to_owned(),
+            ));
+        }
+        if new.is_empty() {
+            return Ok(Vec::new());
+        }
+        let keys = Arc::make_mut(&mut self.group_mut(name)?.settings.keys);
+        for SharedKey { key, reader, copy, .. } in new {
+            keys.entry(*key).and_modify(|copies| _ = copies.servers.insert(*reader, copy.clone()));
+        }
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+}

@@ -1,0 +1,195 @@
+//! Settings of a group that live in the log (rules Settings and Secrets of `docs/safety.md`).
+//!
+//! * [`definition`]: servers, ports and `persist`, as the log stores them
+//! * [`revision`]: `vars` and variables, which a rollout brings to the servers; `activation`: that rollout
+//! * [`keys`]: who can read the variables; [`edit`]: a person's change, before it is encrypted
+//! * `builds`: the variables of a build, and whether an earlier build had the same values
+//! * [`snippets`]: a person's own lines for nginx and PHP; [`consistency`]: whether a new server equals the others
+
+mod activation;
+mod builds;
+pub mod consistency;
+pub mod definition;
+pub mod edit;
+pub mod keys;
+pub mod revision;
+pub mod snippets;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::document::replacement::{DocumentEdits, ReplaceDocument};
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::signed_command::VerifiedCommand;
+use crate::cluster::singleton_lease::{LeaseChange, SingletonLease};
+use crate::cluster::suspension::{Suspension, SuspensionCommand, SuspensionKind};
+use baton_base::codec::{Field, Variant};
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, KeyId, LogIndex, NodeId, RevisionId};
+
+pub use activation::{DesiredSettings, SettingsTransition};
+pub use builds::{BuildComparison, BuildVariables};
+use consistency::{Consistency, ConsistencyReport};
+use definition::{DefineGroup, GroupDefinition};
+use edit::VariableScope;
+use keys::{KeyCopies, SharedKey};
+use revision::{Revision, SealedChange, Variable};
+use snippets::{SealedSnippets, SnippetsCommand};
+
+/// Settings of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicatedSettings {
+    /// Definition; `None` if only the files of its servers describe the group.
+    pub definition: Option<GroupDefinition>,
+    /// Revision that the last rollout has completed.
+    pub in_force: RevisionId,
+    /// Revision with all changes, also those that wait for a rollout.
+    pub newest: RevisionId,
+    /// These two revisions, that of the last rollout, and that before the one in force.
+    revisions: BTreeMap<RevisionId, Arc<Revision>>,
+    /// Keys of the variables in these revisions.
+    keys: Arc<BTreeMap<KeyId, KeyCopies>>,
+    /// Variables that no service gets. They are in no revision, so their changes hold at once, and restart nothing.
+    #[serde(with = "Field::<5>")]
+    build_only: BTreeMap<String, Variable>,
+    /// Revision that was in force before the present one, unless that one has undone it.
+    #[serde(with = "Field::<5>")]
+    pub before: Option<RevisionId>,
+    /// Own lines for nginx and PHP.
+    #[serde(with = "Field::<6>")]
+    pub lines: Option<Arc<SealedSnippets>>,
+    /// Comparison of each server with the group, from when it was new.
+    #[serde(with = "Field::<6>")]
+    parity: BTreeMap<NodeId, Consistency>,
+    /// Traces of the changes of the group's document.
+    #[serde(with = "Field::<6>")]
+    pub edits: DocumentEdits,
+    /// Maintenance and freeze, while they last.
+    #[serde(with = "Field::<6>")]
+    pub suspensions: BTreeMap<SuspensionKind, Suspension>,
+    /// Server for the workers with `once`.
+    #[serde(with = "Field::<6>")]
+    pub seat: Option<SingletonLease>,
+}
+
+/// Command about the settings of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SettingsCommand {
+    /// Defines a group, or adds to its definition.
+    Define(DefineGroup),
+    /// Changes `vars` and variables.
+    Change(SealedChange),
+    /// Passes keys on to servers that have come later.
+    Share(GroupName, Vec<SharedKey>),
+    /// Replaces the own lines.
+    Lines(#[serde(with = "Variant::<6>")] SnippetsCommand),
+    /// States whether a new server may start.
+    Parity(#[serde(with = "Variant::<6>")] ConsistencyReport),
+    /// Replaces the document of a group.
+    Replace(#[serde(with = "Variant::<6>")] Box<ReplaceDocument>),
+    /// Begins or ends the maintenance of a group, or its freeze.
+    Suspend(#[serde(with = "Variant::<6>")] SuspensionCommand),
+    /// Changes the seat of a group.
+    Seat(#[serde(with = "Variant::<6>")] (GroupName, LeaseChange)),
+}
+
+impl ReplicatedSettings {
+    /// Returns a revision. An unknown one is empty, as that before the first change.
+    pub fn revision(&self, id: RevisionId) -> Arc<Revision> {
+        self.revisions.get(&id).cloned().unwrap_or_default()
+    }
+
+    /// Returns the newest revision, together with the variables for builds only.
+    pub fn newest_with_build_only(&self) -> Revision {
+        let mut all = Arc::unwrap_or_clone(self.revision(self.newest));
+        all.variables.extend(self.build_only.clone());
+        all
+    }
+
+    /// Returns who gets a variable after all changes; `None` if there is no such variable.
+    pub fn variable_scope(&self, name: &str) -> Option<VariableScope> {
+        if self.build_only.contains_key(name) {
+            return Some(VariableScope::Builds);
+        }
+        let for_builds = self.revision(self.newest).variables.get(name)?.for_builds;
+        Some(if for_builds { VariableScope::Both } else { VariableScope::Service })
+    }
+
+    /// Returns the keys of the variables.
+    pub fn keys(&self) -> &BTreeMap<KeyId, KeyCopies> {
+        &self.keys
+    }
+
+    /// Returns whether changes wait for a rollout.
+    pub fn is_pending(&self) -> bool {
+        self.newest != self.in_force
+    }
+
+    /// Returns the revision that an undo brings back: the one in force if changes wait, or else the one before it.
+    pub fn undo_target(&self) -> Option<RevisionId> {
+        if self.is_pending() { Some(self.in_force) } else { self.before }
+    }
+
+    /// Forgets the revisions that nobody can start any more, and their keys. That of the last rollout is `on_trial`.
+    fn prune(&mut self, on_trial: RevisionId) {
+        let kept = [self.in_force, self.newest, on_trial];
+        self.revisions.retain(|id, _| kept.contains(id) || self.before == Some(*id));
+        let of_revisions = || self.revisions.values().flat_map(|it| it.variables.values());
+        let variables = || of_revisions().chain(self.build_only.values());
+        let snippets_key = self.lines.as_ref().map(|lines| lines.key);
+        Arc::make_mut(&mut self.keys)
+            .retain(|key, _| snippets_key == Some(*key) || variables().any(|it| it.key == *key));
+    }
+
+    /// Returns the settings for a mesh with another root key, in which nobody could read the variables.
+    pub(super) fn for_new_mesh(&self) -> Self {
+        let vars = self.revision(self.in_force).vars.clone();
+        let revision = Arc::new(Revision { vars, variables: BTreeMap::new() });
+        Self {
+            definition: self.definition.as_ref().map(GroupDefinition::without_servers),
+            in_force: self.in_force,
+            newest: self.in_force,
+            revisions: (!revision.vars.is_empty())
+                .then_some((self.in_force, revision))
+                .into_iter()
+                .collect_map(),
+            keys: Arc::default(),
+            build_only: BTreeMap::new(),
+            before: None,
+            // Nobody can read them there, so new servers wait until a person gives them again.
+            lines: self.lines.clone(),
+            parity: BTreeMap::new(),
+            edits: DocumentEdits::default(),
+            suspensions: self.suspensions.clone(),
+            // Its server may still run the workers.
+            seat: self.seat,
+        }
+    }
+}
+
+impl ClusterState {
+    pub(super) fn apply_settings(
+        &mut self,
+        index: LogIndex,
+        verified: &VerifiedCommand,
+        command: &SettingsCommand,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        match command {
+            SettingsCommand::Define(order) => {
+                self.edit_document(&order.group, None, |cluster| cluster.define(order))
+            }
+            SettingsCommand::Replace(order) => self.replace_document(order),
+            SettingsCommand::Change(change) => self.change_settings(index, verified, change),
+            SettingsCommand::Share(group, keys) => self.share_keys(group, keys),
+            SettingsCommand::Lines(order) => self.set_snippets(order),
+            SettingsCommand::Parity(report) => self.record_consistency(report),
+            SettingsCommand::Suspend(order) => self.suspend((index, verified.at), order),
+            SettingsCommand::Seat((group, change)) => self.change_lease(index, group, *change),
+        }
+    }
+}

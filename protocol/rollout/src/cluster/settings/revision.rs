@@ -1,0 +1,295 @@
+//! Revisions of a group's `vars` and variables.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::ReplicatedSettings;
+use super::keys::KeyCopies;
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::Group;
+use crate::cluster::signed_command::VerifiedCommand;
+use baton_base::codec::Field;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, KeyId, LogIndex, NodeId, RevisionId};
+use baton_base::limits::{
+    REASON_BYTES_MAX, SETTINGS_BYTES_MAX, VARIABLE_NAME_BYTES_MAX, VARIABLES_MAX,
+};
+use baton_base::text;
+use baton_base::time::UnixTime;
+use baton_mesh::trust::sealing::SealedBox;
+
+/// State of the `vars` and the variables.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revision {
+    /// Values of the `${name}` placeholders in `baton.toml`. They are no secrets.
+    pub vars: BTreeMap<String, String>,
+    /// Environment variables of the service.
+    pub variables: BTreeMap<String, Variable>,
+}
+
+/// Environment variable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Variable {
+    /// Key of the change that has set the value.
+    pub key: KeyId,
+    /// Value, sealed to that key.
+    pub value: SealedBox,
+    /// Whether builds get the variable, too.
+    pub for_builds: bool,
+    /// Time of that change.
+    pub set_at: UnixTime,
+}
+
+/// Moment at which a change reaches the services.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SettingsActivation {
+    /// A rollout restarts the services now.
+    Now,
+    /// Like `Now`, without the error guard.
+    Unguarded,
+    /// The next deployment or restart of the group brings the change.
+    Deferred,
+}
+
+/// Order that changes `vars` and variables.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SealedChange {
+    /// Group to change.
+    pub group: GroupName,
+    /// New `vars`; `None` removes one.
+    pub vars: BTreeMap<String, Option<String>>,
+    /// New variables, each with whether builds get it; `None` removes one.
+    pub variables: BTreeMap<String, Option<(SealedBox, bool)>>,
+    /// Key to which these values are sealed, with its copies.
+    pub key: (KeyId, KeyCopies),
+    /// Moment at which the services get the change.
+    pub activation: SettingsActivation,
+    /// Person who gave the order.
+    pub person: String,
+    /// Names of the new variables that only builds get.
+    #[serde(with = "Field::<5>")]
+    pub build_only: BTreeSet<String>,
+    /// Revision to bring back, in place of any new values.
+    #[serde(with = "Field::<5>")]
+    pub restores: Option<RevisionId>,
+}
+
+/// Checks the name of a variable.
+///
+/// # Errors
+/// The reason, for people. It does not quote the name, which may be a secret in the wrong place.
+pub fn check_name(name: &str) -> Result<(), String> {
+    let is_valid = name.starts_with(|it: char| !it.is_ascii_digit())
+        && name.len() <= VARIABLE_NAME_BYTES_MAX
+        && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
+    is_valid.then_some(()).ok_or_else(|| {
+        format!("the name of a variable has up to {VARIABLE_NAME_BYTES_MAX} letters, digits and _, and does not begin with a digit")
+    })
+}
+
+/// Returns the refusal of settings that exceed their limits.
+pub(super) fn too_large() -> CommandRejection {
+    CommandRejection::Limit(format!(
+        "a group has at most {VARIABLES_MAX} variables, with {} KiB in all",
+        SETTINGS_BYTES_MAX / 1024
+    ))
+}
+
+/// Returns names as a text of bounded length.
+pub(super) fn join_names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    let names = Vec::from_iter(names.into_iter().map(String::as_str));
+    text::shorten(&names.join(", "), REASON_BYTES_MAX / 4)
+}
+
+impl Revision {
+    /// Returns the names of the `vars` and variables that differ in `other`.
+    pub fn differences(&self, other: &Self) -> BTreeSet<String> {
+        fn differing<'a, T: PartialEq>(
+            a: &'a BTreeMap<String, T>,
+            b: &'a BTreeMap<String, T>,
+        ) -> impl Iterator<Item = &'a String> {
+            a.keys().chain(b.keys()).filter(|name| a.get(*name) != b.get(*name))
+        }
+        differing(&self.vars, &other.vars)
+            .chain(differing(&self.variables, &other.variables))
+            .cloned()
+            .collect_set()
+    }
+
+    /// Returns the revision after a change.
+    ///
+    /// # Errors
+    /// A name is not valid, or the settings get too large.
+    pub fn with_change(
+        &self,
+        change: &SealedChange,
+        now: UnixTime,
+    ) -> Result<Self, CommandRejection> {
+        let mut next = self.clone();
+        for (name, value) in &change.vars {
+            check_name(name).map_err(CommandRejection::InvalidState)?;
+            if name == "port" || value.as_ref().is_some_and(|it| it.contains(char::is_control)) {
+                let text = "a value of vars is one line of text, and the port is set by --port";
+                return Err(CommandRejection::InvalidState(text.to_owned()));
+            }
+            next.vars.remove(name);
+            next.vars.extend(value.clone().map(|value| (name.clone(), value)));
+        }
+        for (name, new) in &change.variables {
+            check_name(name).map_err(CommandRejection::InvalidState)?;
+            let variable = |(value, for_builds)| Variable {
+                key: change.key.0,
+                value,
+                for_builds,
+                set_at: now,
+            };
+            next.variables.remove(name);
+            next.variables.extend(new.clone().map(|new| (name.clone(), variable(new))));
+        }
+        let of_vars = next.vars.iter().map(|(name, value)| name.len() + value.len());
+        let bytes: usize = of_vars
+            .chain(next.variables.iter().map(|(name, it)| name.len() + it.value.0.len()))
+            .sum();
+        let counts =
+            [next.vars.len(), next.variables.len(), change.vars.len(), change.variables.len()];
+        if bytes > SETTINGS_BYTES_MAX || counts.iter().any(|it| *it > VARIABLES_MAX) {
+            return Err(too_large());
+        }
+        Ok(next)
+    }
+}
+
+impl SealedChange {
+    /// Describes the change without its values.
+    pub(in crate::cluster) fn describe(&self) -> String {
+        let vars = self.vars.iter().map(|(name, it)| (name, it.is_some()));
+        let all = vars.chain(self.variables.iter().map(|(name, it)| (name, it.is_some())));
+        let (set, unset): (Vec<_>, Vec<_>) = all.partition(|(_, is_set)| *is_set);
+        let part = |(verb, names): (&str, Vec<(&String, bool)>)| {
+            (!names.is_empty())
+                .then(|| format!("{verb} {}", join_names(names.into_iter().map(|(name, _)| name))))
+        };
+        let parts = Vec::from_iter([("set", set), ("unset", unset)].into_iter().filter_map(part));
+        match parts.is_empty() {
+            _ if self.restores.is_some() => {
+                format!("undo the last change of the settings of {}", self.group)
+            }
+            true => format!("apply the settings of {}", self.group),
+            false => format!("{} for {}", parts.join(" and "), self.group),
+        }
+    }
+}
+
+impl ClusterState {
+    pub(super) fn change_settings(
+        &mut self,
+        index: LogIndex,
+        verified: &VerifiedCommand,
+        change: &SealedChange,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let name = &change.group;
+        let before = self.group(name)?.clone();
+        // The change would build on values that may be taken back in a moment.
+        if let Some(active) = before
+            .active()
+            .filter(|rollout| rollout.is_settings_only() && !self.awaits_fix(&before))
+        {
+            return Err(active.conflict());
+        }
+        if let Some(id) = change.restores {
+            self.check_undo(name, id)?;
+            self.group_mut(name)?.settings.newest = id;
+        } else {
+            let all = before.settings.newest_with_build_only().with_change(change, verified.at)?;
+            let copies = self.checked_copies(name, &change.key)?;
+            self.check_all_can_read(name, &all)?;
+            let group = self.group_mut(name)?;
+            let next = group.settings.split_off_build_only(all, change, &copies);
+            group.add_revision(RevisionId(index.0), next, (change.key.0, copies));
+        }
+        let mut events = vec![ClusterEvent::GroupChanged(name.clone())];
+        if self.group(name)?.needs_new_settings()
+            && change.activation != SettingsActivation::Deferred
+        {
+            match self.start_settings_rollout(index, verified, change) {
+                Ok(started) => events = [started, events].concat(),
+                Err(refusal) => {
+                    self.groups.insert(name.clone(), before); // a refused entry changes nothing
+                    return Err(refusal);
+                }
+            }
+        }
+        self.group_mut(name)?.prune_settings();
+        Ok(events)
+    }
+
+    /// Refuses an undo to another revision than the one before the last change, or to one that a server cannot read.
+    fn check_undo(&self, name: &GroupName, id: RevisionId) -> Result<(), CommandRejection> {
+        let group = self.group(name)?;
+        if group.settings.undo_target() != Some(id) {
+            return Err(CommandRejection::InvalidState(format!(
+                "the settings of {name} have changed meanwhile"
+            )));
+        }
+        let revision = group.settings.revision(id);
+        let is_missing_key = |node: &NodeId| {
+            let mut copies = revision.variables.values().map(|it| group.settings.keys.get(&it.key));
+            copies
+                .any(|entry| entry.is_none_or(|key_copies| !key_copies.servers.contains_key(node)))
+        };
+        group.counted().find(is_missing_key).map_or(Ok(()), |node| {
+            Err(CommandRejection::InvalidState(format!(
+                "{} cannot read the previous values. Set them again: baton env set NAME -g {name}",
+                self.node_name(node)
+            )))
+        })
+    }
+}
+
+impl ReplicatedSettings {
+    /// Takes the variables for builds only out of `all`, and keeps them. Returns the rest, which the services get.
+    fn split_off_build_only(
+        &mut self,
+        mut all: Revision,
+        change: &SealedChange,
+        copies: &KeyCopies,
+    ) -> Revision {
+        let is_build_only = |name: &String| match change.variables.contains_key(name) {
+            true => change.build_only.contains(name),
+            false => self.build_only.contains_key(name),
+        };
+        let aside: BTreeMap<_, _>;
+        (aside, all.variables) =
+            all.variables.into_iter().partition(|(name, _)| is_build_only(name));
+        self.build_only = aside;
+        if !change.build_only.is_empty() {
+            Arc::make_mut(&mut self.keys).insert(change.key.0, copies.clone());
+        }
+        all
+    }
+}
+
+impl Group {
+    fn add_revision(
+        &mut self,
+        id: RevisionId,
+        revision: Revision,
+        (key, copies): (KeyId, KeyCopies),
+    ) {
+        let settings = &mut self.settings;
+        if revision == *settings.revision(settings.in_force) {
+            settings.newest = settings.in_force;
+        } else if revision != *settings.revision(settings.newest) {
+            settings.revisions.insert(id, Arc::new(revision));
+            Arc::make_mut(&mut settings.keys).insert(key, copies);
+            settings.newest = id;
+        }
+        // Before the first release, there is nothing to go back to.
+        if self.stable.is_none() {
+            settings.in_force = settings.newest;
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Signed commands. The node that gives a command signs it, and an operator also signs each order. So the leader can delay or
+//! refuse a command, but cannot invent or change one.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::command::ClusterCommand;
+use baton_base::codec::{self, DecodeError};
+use baton_base::id::{LogIndex, MeshId, NodeId};
+use baton_base::time::UnixTime;
+use baton_mesh::trust::credential::{Credential, CredentialError, SignedCredential, Signer};
+use baton_mesh::trust::key::Signature;
+use baton_mesh::trust::key::{self, BadSignature, SecretKey, SignaturePurpose};
+
+/// Keys with which a node signs its commands.
+#[derive(Clone, Copy, Debug)]
+pub struct CommandAuthor<'a> {
+    /// Mesh that the commands are for.
+    pub mesh: MeshId,
+    /// Secret key of the node.
+    pub key: &'a SecretKey,
+    /// Operator for whom the node gives orders, if it may give any.
+    pub operator: Option<&'a Signer>,
+}
+
+/// Command with the node that gives it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandEnvelope {
+    /// Mesh that the command is for.
+    pub mesh: MeshId,
+    /// Node that gives the command.
+    pub by: NodeId,
+    /// Number that the node gave to the request. The node finds the answer in the log by this number.
+    pub request: u64,
+    /// Last log entry that the node had applied when a person gave the order.
+    pub after: LogIndex,
+    /// Requested change.
+    pub command: ClusterCommand,
+}
+
+/// Statement with its signatures.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignedCommand {
+    /// Encoded [`CommandEnvelope`].
+    #[serde(with = "codec::InnerFrame")]
+    pub bytes: Vec<u8>,
+    /// Signature of `bytes` by the node.
+    pub by_node: Signature,
+    /// Signature of `bytes` by an operator, for orders.
+    pub by_operator: Option<OperatorSignature>,
+}
+
+/// Signature of an operator, with the credential that gives the key its rights.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OperatorSignature {
+    /// Credential of the operator's key.
+    pub credential: SignedCredential,
+    /// Signature by that key.
+    pub signature: Signature,
+}
+
+/// Order that a node has drafted and an operator outside the mesh has signed. The node's own signature is still missing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExternallySignedCommand {
+    /// Encoded [`CommandEnvelope`].
+    #[serde(with = "serde_bytes")]
+    pub statement: Vec<u8>,
+    /// Signature of the operator.
+    pub by_operator: OperatorSignature,
+}
+
+impl ExternallySignedCommand {
+    /// Signs a statement. The caller has checked that it is the intended order.
+    pub fn sign(operator: &Signer, statement: Vec<u8>) -> Self {
+        Self { by_operator: OperatorSignature::sign(operator, &statement), statement }
+    }
+
+    /// Checks the signature of the operator, and returns the order with the operator's credential.
+    ///
+    /// # Errors
+    /// See [`VerifyCommandError`].
+    pub fn verify(
+        &self,
+        mesh: MeshId,
+    ) -> Result<(CommandEnvelope, Credential), VerifyCommandError> {
+        let credential = self.by_operator.verify(mesh, &self.statement)?;
+        let statement: CommandEnvelope = codec::decode(&self.statement)?;
+        let is_for_mesh = statement.mesh == mesh;
+        is_for_mesh
+            .then_some((statement, credential))
+            .ok_or(VerifyCommandError::Forged(BadSignature))
+    }
+}
+
+impl OperatorSignature {
+    fn sign(operator: &Signer, statement: &[u8]) -> Self {
+        let credential = operator.signed_credential().clone();
+        Self { credential, signature: operator.sign_operator_command(statement) }
+    }
+
+    /// Checks the signature of a statement, and returns the credential of its key.
+    fn verify(&self, mesh: MeshId, statement: &[u8]) -> Result<Credential, VerifyCommandError> {
+        let credential = self.credential.verify(mesh)?;
+        key::verify(
+            &credential.key.0,
+            SignaturePurpose::OperatorCommand,
+            statement,
+            &self.signature,
+        )?;
+        Ok(credential)
+    }
+}
+
+/// Reason why the authors of a command cannot be verified.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum VerifyCommandError {
+    /// Bytes that are no command of this version.
+    #[error("the command cannot be read: {0}")]
+    Malformed(#[from] DecodeError),
+    /// Signature that is not valid.
+    #[error("the command is forged: {0}")]
+    Forged(#[from] BadSignature),
+    /// Credential that is not valid.
+    #[error(transparent)]
+    Credential(#[from] CredentialError),
+}
+
+impl SignedCommand {
+    /// Signs a command. Only an order also gets the signature of the operator.
+    pub fn sign(
+        author: CommandAuthor<'_>,
+        request: u64,
+        after: LogIndex,
+        command: ClusterCommand,
+    ) -> Self {
+        let (mesh, by) = (author.mesh, NodeId(author.key.public()));
+        let needs_operator = command.needs_operator(by);
+        let bytes = codec::encode(&CommandEnvelope { mesh, by, request, after, command });
+        let operator = author.operator.filter(|_| needs_operator);
+        let by_operator = operator.map(|signer| OperatorSignature::sign(signer, &bytes));
+        Self { by_node: author.key.sign(SignaturePurpose::Command, &bytes), by_operator, bytes }
+    }
+
+    /// Decodes the command without checking its signatures.
+    ///
+    /// # Errors
+    /// The bytes are no command of this version.
+    pub fn statement(&self) -> Result<CommandEnvelope, DecodeError> {
+        codec::decode(&self.bytes)
+    }
+
+    /// Checks the signatures, and returns the command with its authors.
+    /// [`Fleet::check_author`](crate::cluster::ClusterState::check_author) checks their rights.
+    ///
+    /// # Errors
+    /// See [`VerifyCommandError`].
+    pub fn verify(&self) -> Result<(CommandEnvelope, Option<Credential>), VerifyCommandError> {
+        let statement = self.statement()?;
+        key::verify(&statement.by.0, SignaturePurpose::Command, &self.bytes, &self.by_node)?;
+        let Some(operator) = &self.by_operator else { return Ok((statement, None)) };
+        let credential = operator.verify(statement.mesh, &self.bytes)?;
+        Ok((statement, Some(credential)))
+    }
+}
+
+/// Signed command as the leader has put it into the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogCommand {
+    /// Command of a node.
+    pub signed: SignedCommand,
+    /// Time by the leader's wall clock, for the audit log and for expiry dates.
+    pub at: UnixTime,
+    /// Reason why the leader refuses the command, if the replicated state does not show it. The refusal is in the log so that
+    /// a request that was sent twice gets only one answer.
+    pub refusal: Option<String>,
+}
+
+/// Command in the log whose signatures are valid.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VerifiedCommand {
+    /// Mesh that the command is for.
+    pub mesh: MeshId,
+    /// Node that gave the command.
+    pub by: NodeId,
+    /// Number that the node gave to the request.
+    pub request: u64,
+    /// Last log entry that the node had applied when a person gave the order.
+    pub after: LogIndex,
+    /// Operator who gave the order.
+    pub operator: Option<Credential>,
+    /// Requested change.
+    pub command: ClusterCommand,
+    /// Hash of the statement that the authors have signed.
+    pub hash: [u8; 32],
+    /// Time by the leader's wall clock.
+    pub at: UnixTime,
+    /// Reason why the leader refuses the command.
+    pub refusal: Option<String>,
+}
+
+impl VerifiedCommand {
+    /// Reads a command from the log, and checks its signatures.
+    ///
+    /// # Errors
+    /// See [`VerifyCommandError`].
+    pub fn read(bytes: &[u8]) -> Result<Self, VerifyCommandError> {
+        let LogCommand { signed, at, refusal } = codec::decode(bytes)?;
+        let hash = *blake3::hash(&signed.bytes).as_bytes();
+        let (CommandEnvelope { mesh, by, request, after, command }, operator) = signed.verify()?;
+        Ok(Self { mesh, by, request, after, operator, command, hash, at, refusal })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::tests::test_signer;
+    use baton_base::id::Incarnation;
+
+    fn command() -> ClusterCommand {
+        ClusterCommand::Live { incarnation: Incarnation(7) }
+    }
+
+    fn operator_command() -> ClusterCommand {
+        let (group, change) = ("web".parse().unwrap(), Default::default());
+        ClusterCommand::SetGroup { group, change, person: "ann".to_owned() }
+    }
+
+    fn sign(command: ClusterCommand) -> SignedCommand {
+        let (root, operator) = test_signer();
+        let (mesh, key) = (MeshId(root.public()), SecretKey::from_seed([1; 32]));
+        let author = CommandAuthor { mesh, key: &key, operator: Some(&operator) };
+        SignedCommand::sign(author, 5, LogIndex(9), command)
+    }
+
+    #[test]
+    fn verify_returns_the_command_and_its_authors() {
+        let (statement, operator) = sign(command()).verify().unwrap();
+        assert_eq!((statement.command, statement.request), (command(), 5));
+        assert_eq!(operator, None, "only orders have an operator");
+        let (statement, operator) = sign(operator_command()).verify().unwrap();
+        assert_eq!(statement.by, NodeId(SecretKey::from_seed([1; 32]).public()));
+        assert_eq!(operator.unwrap().name.as_str(), "ann");
+    }
+
+    #[test]
+    fn tampered_command_or_swapped_signature_is_rejected() {
+        let whole = sign(operator_command());
+        let mut changed = whole.clone();
+        *changed.bytes.last_mut().unwrap() ^= 1;
+        assert!(changed.verify().is_err());
+        // The signature of a node is not that of an operator, and the other way round.
+        let mut swapped = whole.clone();
+        swapped.by_node = whole.by_operator.clone().unwrap().signature;
+        assert_eq!(swapped.verify(), Err(VerifyCommandError::Forged(BadSignature)));
+        let mut stolen = sign(ClusterCommand::Live { incarnation: Incarnation(8) });
+        stolen.by_operator = whole.by_operator;
+        assert_eq!(stolen.verify(), Err(VerifyCommandError::Forged(BadSignature)));
+    }
+}

@@ -1,0 +1,76 @@
+//! Seat of a group: the one server that may run its workers with `once` (rule Once of `docs/safety.md`).
+//!
+//! A seat has no time limit. It becomes free when its server has stopped those workers after a recall, or when a person says that it is off.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::Group;
+use baton_base::id::{GroupName, LogIndex, NodeId, ReleaseId};
+
+/// Right of one server to run the workers with `once`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SingletonLease {
+    /// Entry that has given it.
+    pub id: LogIndex,
+    /// Server that has it.
+    pub node: NodeId,
+    /// Whether the server must stop them. That is never taken back, so its report of the stop stays true.
+    pub is_recalled: bool,
+}
+
+/// Decision of the leader about a seat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaseChange {
+    /// Gives the free seat to a server.
+    Give(NodeId),
+    /// Recalls the seat with this id.
+    Recall(LogIndex),
+    /// Frees the recalled seat with this id.
+    Free(LogIndex),
+}
+
+impl ClusterState {
+    /// Whether a release has a worker with `once`.
+    pub fn has_once_worker(&self, release: ReleaseId) -> bool {
+        self.releases.get(&release).is_some_and(|known| known.header.has_once)
+    }
+
+    /// Whether a group runs or rolls out such a release.
+    pub fn needs_singleton_lease(&self, group: &Group) -> bool {
+        let next = group.active().map(|rollout| rollout.release);
+        group
+            .release_in_service()
+            .into_iter()
+            .chain(next)
+            .any(|release| self.has_once_worker(release))
+    }
+
+    /// Returns the removed server of this name that still has a seat. Its successor may have the same name.
+    pub fn removed_lease_holder(&self, name: &str) -> Option<NodeId> {
+        let mut holders = self.groups.values().filter_map(|group| Some(group.settings.seat?.node));
+        holders.find(|node| !self.members.contains_key(node) && self.node_name(*node) == name)
+    }
+
+    pub(super) fn change_lease(
+        &mut self,
+        index: LogIndex,
+        name: &GroupName,
+        change: LeaseChange,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let group = self.group_mut(name)?;
+        group.settings.seat = match (group.settings.seat, change) {
+            (None, LeaseChange::Give(node)) if group.members.contains_key(&node) => {
+                Some(SingletonLease { id: index, node, is_recalled: false })
+            }
+            (Some(lease), LeaseChange::Recall(id)) if lease.id == id => {
+                Some(SingletonLease { is_recalled: true, ..lease })
+            }
+            (Some(lease), LeaseChange::Free(id)) if lease.id == id && lease.is_recalled => None,
+            // The leader repeats a decision until it sees it.
+            _ => return Ok(Vec::new()),
+        };
+        Ok(vec![ClusterEvent::GroupChanged(name.clone())])
+    }
+}

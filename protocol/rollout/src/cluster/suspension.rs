@@ -1,0 +1,112 @@
+//! Suspensions of a whole group, which last until a person ends them: maintenance, and a freeze.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::Group;
+use baton_base::id::{GroupName, LogIndex};
+use baton_base::time::UnixTime;
+
+/// Kind of a suspension.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum SuspensionKind {
+    /// Users get a page with 503, and neither workers nor jobs run.
+    Maintenance,
+    /// The group takes no new release.
+    Freeze,
+}
+
+/// Suspension in force.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Suspension {
+    /// Entry that has begun it.
+    pub id: LogIndex,
+    /// Time of that entry.
+    pub since: UnixTime,
+    /// Person who has given the reason.
+    pub person: String,
+    /// Reason, for colleagues. Users never see it.
+    pub reason: String,
+}
+
+/// Order that begins or ends a suspension.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SuspensionCommand {
+    /// Group that is meant.
+    pub group: GroupName,
+    /// Kind of the suspension.
+    pub kind: SuspensionKind,
+    /// Reason; `None` ends the suspension.
+    pub reason: Option<String>,
+    /// Person who gave the order.
+    pub person: String,
+}
+
+/// State of the sites that one balancer has for a group in maintenance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SiteClosure {
+    /// Some location does not have baton's lines, so its users still reach the service.
+    Incomplete,
+    /// New requests get the page, and earlier connections are still open.
+    Draining,
+    /// No user reaches the service.
+    Closed,
+}
+
+/// Id of a maintenance, with that state.
+pub type ClosureReport = (LogIndex, SiteClosure);
+
+impl SuspensionKind {
+    /// Returns the word for people, which is also that of its command.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Maintenance => "maintenance",
+            Self::Freeze => "freeze",
+        }
+    }
+}
+
+impl SuspensionCommand {
+    pub(super) fn describe(&self) -> String {
+        let (kind, group) = (self.kind.name(), &self.group);
+        match &self.reason {
+            Some(reason) => format!("begin the {kind} of group {group}: {reason}"),
+            None => format!("end the {kind} of group {group}"),
+        }
+    }
+}
+
+impl Group {
+    /// Returns the maintenance of the whole group.
+    pub fn maintenance(&self) -> Option<&Suspension> {
+        self.settings.suspensions.get(&SuspensionKind::Maintenance)
+    }
+
+    /// Whether the page of a maintenance is up to each server, because users come straight to baton's site for the group's files.
+    pub fn servers_show_maintenance_page(&self) -> bool {
+        let kind = self.settings.definition.as_ref().and_then(|definition| definition.layout.kind);
+        !self.is_watched() && kind.is_some_and(|kind| kind.is_site())
+    }
+}
+
+impl ClusterState {
+    pub(super) fn suspend(
+        &mut self,
+        entry: (LogIndex, UnixTime),
+        command: &SuspensionCommand,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let all = &mut self.group_mut(&command.group)?.settings.suspensions;
+        let (id, since) =
+            all.remove(&command.kind).map_or(entry, |earlier| (earlier.id, earlier.since));
+        if let Some(reason) = command.reason.clone() {
+            all.insert(
+                command.kind,
+                Suspension { id, since, person: command.person.clone(), reason },
+            );
+        }
+        Ok(vec![ClusterEvent::GroupChanged(command.group.clone())])
+    }
+}

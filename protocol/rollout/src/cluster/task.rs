@@ -1,0 +1,589 @@
+//! Tasks of rollouts: each runs once for a release and a group, on one server or on one after the other.
+//!
+//! The server holds a permit while the task runs, so it is counted as out of service, and nothing else happens to it. A
+//! task that has failed, or whose end nobody knows, is never repeated without a person's order.
+
+use core::fmt;
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::command::Decision;
+use crate::cluster::event::{ClusterEvent, CommandRejection};
+use crate::cluster::group::Group;
+use crate::cluster::permit::{Permit, PermitKind, PermitPhase, PermitPurpose};
+use crate::cluster::rollout::{Rollout, RolloutPhase};
+use baton_base::codec::{self, Field};
+use baton_base::id::{GroupName, LogIndex, NodeId, PermitId, ReleaseId, RolloutId, TaskName};
+use baton_base::level::Level;
+use baton_base::limits::REASON_BYTES_MAX;
+use baton_base::mutant::{self, Mutant};
+use baton_base::text;
+use baton_spec::task::{TaskSummary, TaskTime};
+
+/// Task of a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutTask {
+    /// Name and time.
+    pub title: TaskSummary,
+    /// Result; `None` until the task has ended.
+    pub outcome: Option<TaskOutcome>,
+    /// Permit under which the task ran last.
+    pub permit: Option<PermitId>,
+    /// Progress of a task that runs on each server. It has succeeded once it has done so on all.
+    #[serde(with = "Field::<4>")]
+    pub servers: TaskProgress,
+}
+
+/// Progress of a task that runs on each server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskProgress {
+    /// Servers on which its work is done.
+    pub done: BTreeSet<NodeId>,
+    /// Server on which it ran last.
+    pub last: Option<NodeId>,
+}
+
+/// Result of a task, or of a run of a job.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TaskOutcome {
+    /// The command has ended with exit code 0, or a person says that the work is done.
+    Succeeded,
+    /// The command has ended with another exit code, or could not be started.
+    Failed {
+        /// Description of the failure.
+        reason: String,
+    },
+    /// The command was interrupted, so that nobody knows how far it came.
+    Unknown {
+        /// Description of the interruption.
+        reason: String,
+    },
+}
+
+/// Purpose of a permit for a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskRun {
+    /// Rollout that the task belongs to.
+    pub rollout: RolloutId,
+    /// Group of the rollout.
+    pub group: GroupName,
+    /// Release that brings the task.
+    pub release: ReleaseId,
+    /// Name of the task.
+    pub name: TaskName,
+}
+
+impl TaskOutcome {
+    /// Returns the outcome with a reason that leaves room for the words around it.
+    #[must_use]
+    pub fn shortened(&self) -> Self {
+        let shorten = |reason: &String| text::shorten(reason, REASON_BYTES_MAX / 2);
+        match self {
+            Self::Succeeded => Self::Succeeded,
+            Self::Failed { reason } => Self::Failed { reason: shorten(reason) },
+            Self::Unknown { reason } => Self::Unknown { reason: shorten(reason) },
+        }
+    }
+}
+
+impl fmt::Display for TaskOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Succeeded => f.write_str("succeeded"),
+            Self::Failed { reason } => write!(f, "failed: {reason}"),
+            Self::Unknown { reason } => write!(f, "interrupted: {reason}"),
+        }
+    }
+}
+
+impl RolloutTask {
+    /// Returns whether a person must decide about this task.
+    pub fn is_unsettled(&self) -> bool {
+        matches!(&self.outcome, Some(TaskOutcome::Failed { .. } | TaskOutcome::Unknown { .. }))
+    }
+
+    /// Records the result on the server that ran the task last; `None` lets it run there again.
+    fn end(&mut self, outcome: Option<TaskOutcome>) {
+        let server = self.servers.last.filter(|_| outcome == Some(TaskOutcome::Succeeded));
+        self.servers.done.extend(server);
+        self.outcome =
+            outcome.filter(|_| server.is_none() || mutant::active(Mutant::TaskServerSkipped));
+    }
+}
+
+impl Rollout {
+    /// Returns the task that runs next, whenever that is.
+    pub fn due_task(&self) -> Option<&RolloutTask> {
+        self.next_task(TaskTime::Before).or_else(|| self.next_task(TaskTime::After))
+    }
+
+    /// Returns the first task of this time that is not done.
+    pub fn next_task(&self, when: TaskTime) -> Option<&RolloutTask> {
+        let mut tasks = self.tasks.iter().filter(|task| task.title.when == when);
+        tasks.find(|task| task.outcome != Some(TaskOutcome::Succeeded))
+    }
+
+    /// Returns whether no server may get the release yet, because a task must run first.
+    pub fn awaits_first_task(&self) -> bool {
+        !self.is_rolling_back() && self.next_task(TaskTime::Before).is_some()
+    }
+
+    /// Pauses the rollout if a person must decide about one of its tasks. `server` has just run the task.
+    pub(super) fn pause_for_task(&mut self, server: Option<&str>) {
+        let Some(task) = self.tasks.iter().find(|task| task.is_unsettled()) else { return };
+        let (name, group) = (&task.title.name, &self.group);
+        let problem = match &task.outcome {
+            Some(TaskOutcome::Failed { reason }) => format!("has failed: {reason}"),
+            Some(TaskOutcome::Unknown { reason }) => {
+                format!("was interrupted, and nobody knows how far it came: {reason}")
+            }
+            _ => return,
+        };
+        let location =
+            server.map(|server| format!("\nThe task ran on {server}.")).unwrap_or_default();
+        let has_failed = matches!(task.outcome, Some(TaskOutcome::Failed { .. }));
+        let fix_hint = match has_failed && codec::readable_level() >= Level::FOURTH {
+            true => format!("To replace the release: baton deploy -g {group} with a corrected one"),
+            false => {
+                format!("To deploy a corrected release instead: baton rollout abort -g {group}")
+            }
+        };
+        let reason = format!(
+            "the task {name} {problem}{location}\nTo run it again: baton task again {name} -g {group}\nIf its work is done: \
+             baton task done {name} -g {group}\n{fix_hint}"
+        );
+        self.pause(&reason, false);
+    }
+}
+
+impl Group {
+    /// Returns the position of the rollout to forget first: the oldest one whose tasks no later rollout asks for.
+    pub(super) fn least_needed_rollout(&self) -> usize {
+        let is_needed = |rollout: &Rollout| {
+            let ran = rollout
+                .tasks
+                .iter()
+                .any(|task| task.outcome.is_some() || !task.servers.done.is_empty());
+            !rollout.phase.is_over() || (ran && !self.completed.contains(&rollout.release))
+        };
+        self.rollouts.iter().position(|rollout| !is_needed(rollout)).unwrap_or(0)
+    }
+
+    /// Returns the tasks of a new rollout. What earlier rollouts of the release have done is not repeated, and what they
+    /// have left unclear stays so.
+    pub fn tasks_for_rollout(
+        &self,
+        release: ReleaseId,
+        titles: &[TaskSummary],
+    ) -> Vec<RolloutTask> {
+        if self.completed.contains(&release) {
+            return Vec::new();
+        }
+        let mut earlier = self.rollouts.iter().rev().filter(|it| it.release == release);
+        let known = earlier.find(|it| !it.tasks.is_empty()).map(|it| it.tasks.as_slice());
+        let known = |title: &TaskSummary| {
+            let task = known.into_iter().flatten().find(|task| task.title == *title)?;
+            Some(match task.outcome {
+                Some(TaskOutcome::Failed { .. }) => {
+                    RolloutTask { outcome: None, permit: None, ..task.clone() }
+                }
+                _ => task.clone(),
+            })
+        };
+        let new = |title: &TaskSummary| RolloutTask {
+            title: title.clone(),
+            outcome: None,
+            permit: None,
+            servers: TaskProgress::default(),
+        };
+        titles.iter().map(|title| known(title).unwrap_or_else(|| new(title))).collect()
+    }
+}
+
+impl ClusterState {
+    /// Returns the permit under which a task of this group runs, or is about to. The rollout may be an earlier one.
+    pub fn task_permit(&self, group: &GroupName) -> Option<&Permit> {
+        let is_of = |permit: &&Permit| permit.task().is_some_and(|task| task.group == *group);
+        self.permits.values().find(is_of)
+    }
+
+    /// Returns the permit that keeps `node` from running a task of the group `name`. A server runs one task at a time.
+    pub fn permit_blocking_task(&self, name: &GroupName, node: NodeId) -> Option<&Permit> {
+        self.permit_in(name, node).or_else(|| self.permits_of(node).find(|it| it.task().is_some()))
+    }
+
+    pub(super) fn grant_task(
+        &mut self,
+        index: LogIndex,
+        name: &GroupName,
+        node: NodeId,
+        decision: &Decision,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let group = self.groups.get(name);
+        let rollout =
+            group.and_then(Group::active).filter(|it| it.may_start() && !it.is_rolling_back());
+        let refused = || CommandRejection::InvalidState("no task can run now".to_owned());
+        let rollout = rollout.ok_or_else(refused)?;
+        let task =
+            rollout.due_task().filter(|it| !it.servers.done.contains(&node)).ok_or_else(refused)?;
+        let run = TaskRun {
+            rollout: rollout.id,
+            group: name.clone(),
+            release: rollout.release,
+            name: task.title.name.clone(),
+        };
+        if !group.is_some_and(|group| group.members.contains_key(&node)) {
+            return Err(CommandRejection::Unknown(format!("node {node:?} in {name}")));
+        }
+        let of_group = self.task_permit(name).filter(|_| !mutant::active(Mutant::TaskTwice));
+        if let Some(open) = of_group.or_else(|| self.permit_blocking_task(name, node)) {
+            return Err(CommandRejection::Permit(open.id));
+        }
+        // The service of the server goes on, so the task takes nothing away, like a repair.
+        self.check_group_caps(node, (Some(name), PermitKind::Repair), &decision.unavailable)?;
+        let id = PermitId { granted_at: index, ordinal: 0 };
+        let (also_in, phase) = (BTreeSet::new(), PermitPhase::Granted);
+        self.permits
+            .insert(id, Permit { id, node, also_in, purpose: PermitPurpose::Task(run), phase });
+        Ok(vec![ClusterEvent::PermitChanged(id, node)])
+    }
+
+    /// Records the result of a task whose permit closes. Without success, the rollout pauses. A later rollout of the same
+    /// release may have begun meanwhile.
+    pub(super) fn end_task(&mut self, permit: &Permit, outcome: &TaskOutcome) -> Vec<ClusterEvent> {
+        let Some(run) = permit.task() else { return Vec::new() };
+        let server = self.node_name(permit.node);
+        let Some(group) = self.groups.get_mut(&run.group) else { return Vec::new() };
+        let outcome = outcome.shortened();
+        let is_open = |rollout: &&mut Rollout| {
+            rollout.release == run.release && rollout.phase != RolloutPhase::Done
+        };
+        for rollout in group.rollouts.iter_mut().filter(is_open) {
+            let mut tasks = rollout.tasks.iter_mut();
+            if let Some(task) = tasks.find(|task| task.title.name == run.name) {
+                task.permit = Some(permit.id);
+                task.servers.last = task.title.each_server.then_some(permit.node);
+                task.end(Some(outcome.clone()));
+            }
+            if !rollout.phase.is_over() && !rollout.is_rolling_back() {
+                rollout.pause_for_task(Some(&server));
+            }
+        }
+        group.generation = group.generation.next();
+        let mut events = self.reassign_permits(&run.group);
+        events.extend([
+            ClusterEvent::RolloutChanged(run.rollout),
+            ClusterEvent::GroupChanged(run.group.clone()),
+        ]);
+        events
+    }
+
+    /// Ends the tasks that have run on each server. Any command may bring that about, such as the quarantine of the last one.
+    pub(super) fn complete_tasks(&mut self) -> Vec<ClusterEvent> {
+        let is_complete = |name: &GroupName, task: &RolloutTask| {
+            let done = &task.servers.done;
+            task.outcome.is_none()
+                && !done.is_empty()
+                && self.task_servers(name).all(|node| done.contains(&node))
+        };
+        let complete = self.groups.iter().filter_map(|(name, group)| {
+            let position = group.active()?.tasks.iter().position(|it| is_complete(name, it))?;
+            self.task_permit(name).is_none().then(|| (name.clone(), position))
+        });
+        let mut events = Vec::new();
+        for (name, position) in complete.collect::<Vec<_>>() {
+            let Some(group) = self.groups.get_mut(&name) else { continue };
+            if let Some(task) = group.active_mut().and_then(|it| it.tasks.get_mut(position)) {
+                task.outcome = Some(TaskOutcome::Succeeded);
+            }
+            group.generation = group.generation.next();
+            events.extend(self.reassign_permits(&name));
+            events.push(ClusterEvent::GroupChanged(name));
+        }
+        events
+    }
+
+    /// Settles a task that has failed or was interrupted, by order of a person, and continues the rollout.
+    pub(super) fn settle_task(
+        &mut self,
+        name: &GroupName,
+        rollout: RolloutId,
+        (task, permit): (&TaskName, Option<PermitId>),
+        is_done: bool,
+    ) -> Result<Vec<ClusterEvent>, CommandRejection> {
+        let group = self.group_mut(name)?;
+        let active = group.active_mut().filter(|active| active.id == rollout);
+        let active = active
+            .ok_or_else(|| CommandRejection::Unknown(format!("rollout {rollout} under way")))?;
+        let settled = active.tasks.iter_mut().find(|it| it.title.name == *task);
+        let settled = settled
+            .ok_or_else(|| CommandRejection::Unknown(format!("task {task} in {rollout}")))?;
+        // A late copy of an order to run the task again would otherwise run it once more.
+        if !settled.is_unsettled() || settled.permit != permit {
+            return Err(CommandRejection::InvalidState(format!("the task {task} has not failed")));
+        }
+        settled.end(is_done.then_some(TaskOutcome::Succeeded));
+        if matches!(active.phase, RolloutPhase::Paused { back: None, .. }) {
+            active.phase = RolloutPhase::Forward;
+            active.pause_for_task(None); // another one may be left
+        }
+        group.generation = group.generation.next();
+        self.refresh_rollout_settings(name);
+        let mut events = self.reassign_permits(name);
+        events.extend([
+            ClusterEvent::RolloutChanged(rollout),
+            ClusterEvent::GroupChanged(name.clone()),
+        ]);
+        Ok(events)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::desired_state::DesiredState;
+    use crate::cluster::command::{CloseProof, ClusterCommand, RolloutOperation};
+    use crate::cluster::tests::test_signer;
+    use crate::cluster::tests::{TestCluster, node};
+
+    /// Registers a release with a task, and begins its rollout on servers that run another one.
+    fn with_task(when: TaskTime) -> TestCluster {
+        with_task_on(when, false)
+    }
+
+    fn with_task_on(when: TaskTime, each_server: bool) -> TestCluster {
+        let mut mesh = TestCluster::new(3, "1");
+        mesh.steer(RolloutOperation::Abort).unwrap();
+        if each_server {
+            mesh.raise_level();
+        }
+        let title = TaskSummary { name: "migrate".parse().unwrap(), when, each_server };
+        mesh.new_release = mesh.register_with_tasks(&test_signer().1, 3, vec![title]);
+        mesh.roll_out(mesh.new_release);
+        mesh
+    }
+
+    impl TestCluster {
+        fn grant_task(&mut self, number: u8) -> Result<(), CommandRejection> {
+            let decision = Decision { task: Some(node(number)), ..self.decision() };
+            self.submit(1, ClusterCommand::Decide(decision)).outcome.map(drop)
+        }
+
+        /// Lets a server run the task, with this result.
+        fn run_task(&mut self, number: u8, outcome: TaskOutcome) {
+            self.grant_task(number).unwrap();
+            self.begin(number).unwrap();
+            self.close(number, number, CloseProof::TaskEnded(outcome)).unwrap();
+        }
+
+        fn settle(&mut self, is_done: bool) -> Result<(), CommandRejection> {
+            let (group, rollout, person) = (self.group.clone(), self.rollout, "ann".to_owned());
+            let task = "migrate".parse().unwrap();
+            let permit = self.task().permit;
+            let settle =
+                ClusterCommand::SettleTask { group, rollout, task, permit, is_done, person };
+            self.submit(1, settle).outcome.map(drop)
+        }
+
+        fn task(&self) -> RolloutTask {
+            self.cluster.groups()[&self.group].rollouts.last().unwrap().tasks[0].clone()
+        }
+
+        fn outcome(&self) -> Option<TaskOutcome> {
+            self.task().outcome
+        }
+
+        fn grant_restart(&mut self) -> Result<(), CommandRejection> {
+            self.grant(&[2], PermitKind::Restart, &[])
+        }
+    }
+
+    fn failed() -> TaskOutcome {
+        TaskOutcome::Failed { reason: "exit code 1".to_owned() }
+    }
+
+    fn unknown() -> TaskOutcome {
+        TaskOutcome::Unknown { reason: "power".to_owned() }
+    }
+
+    #[test]
+    fn no_server_gets_the_release_before_its_task_has_succeeded() {
+        let mut mesh = with_task(TaskTime::Before);
+        assert!(mesh.grant_restart().is_err());
+        mesh.grant_task(1).unwrap();
+        assert!(mesh.grant_task(3).is_err(), "one server runs it");
+        mesh.begin(1).unwrap();
+        mesh.close(1, 1, CloseProof::TaskEnded(TaskOutcome::Succeeded)).unwrap();
+        assert!(mesh.grant_task(1).is_err(), "it is done");
+        mesh.grant_restart().unwrap();
+    }
+
+    #[test]
+    fn the_other_servers_prepare_the_release_while_one_runs_its_task() {
+        let mut mesh = with_task_on(TaskTime::Before, true);
+        let preparing = |mesh: &TestCluster| {
+            let desired =
+                [1, 2, 3].map(|number| DesiredState::for_node(&mesh.cluster, node(number)));
+            desired.map(|state| state.assignments[&mesh.group].upcoming == Some(mesh.new_release))
+        };
+        assert_eq!(preparing(&mesh), [false; 3]);
+        mesh.run_task(1, TaskOutcome::Succeeded);
+        assert_eq!(preparing(&mesh), [true; 3]);
+        mesh.grant_task(2).unwrap();
+        assert_eq!(preparing(&mesh), [true, false, true]);
+    }
+
+    #[test]
+    fn a_task_for_each_server_runs_once_on_each_whatever_interrupts_it() {
+        let mut mesh = with_task_on(TaskTime::Before, true);
+        mesh.run_task(1, TaskOutcome::Succeeded);
+        assert!(mesh.grant_task(1).is_err() && mesh.grant_restart().is_err());
+        mesh.run_task(2, failed());
+        mesh.steer(RolloutOperation::Abort).unwrap();
+        mesh.roll_out(mesh.new_release);
+        assert!(mesh.grant_task(1).is_err(), "the earlier rollout has run it there");
+        mesh.run_task(2, unknown());
+        mesh.settle(true).unwrap();
+        assert!(mesh.grant_task(2).is_err() && mesh.grant_restart().is_err());
+        mesh.run_task(3, TaskOutcome::Succeeded);
+        assert_eq!(mesh.outcome(), Some(TaskOutcome::Succeeded));
+        mesh.grant_restart().unwrap();
+    }
+
+    #[test]
+    fn failed_task_waits_until_an_admin_reruns_it_or_marks_it_done() {
+        for outcome in [failed(), unknown()] {
+            let mut mesh = with_task(TaskTime::Before);
+            assert!(mesh.settle(true).is_err(), "it has not failed");
+            mesh.run_task(1, outcome.clone());
+            assert!(mesh.grant_task(1).is_err());
+            let refused = mesh.steer(RolloutOperation::Resume).unwrap_err().to_string();
+            assert!(refused.contains("baton task again migrate -g web"), "{refused}");
+            mesh.settle(false).unwrap();
+            mesh.run_task(2, outcome);
+            mesh.settle(true).unwrap();
+            mesh.grant_restart().unwrap();
+        }
+    }
+
+    #[test]
+    fn a_later_rollout_of_the_release_repeats_only_what_has_failed() {
+        let later = |outcome: TaskOutcome| {
+            let mut mesh = with_task(TaskTime::Before);
+            mesh.run_task(1, outcome);
+            mesh.steer(RolloutOperation::Abort).unwrap();
+            mesh.roll_out(mesh.new_release);
+            mesh
+        };
+        assert_eq!(later(failed()).outcome(), None);
+        assert_eq!(later(unknown()).outcome(), Some(unknown()));
+        assert!(later(unknown()).grant_task(1).is_err());
+        later(TaskOutcome::Succeeded).grant_restart().unwrap();
+    }
+
+    #[test]
+    fn late_duplicate_command_does_not_rerun_a_task() {
+        let mut mesh = with_task(TaskTime::Before);
+        mesh.run_task(1, failed());
+        let (group, rollout, person) = (mesh.group.clone(), mesh.rollout, "ann".to_owned());
+        let (task, permit) = ("migrate".parse().unwrap(), mesh.task().permit);
+        let again =
+            ClusterCommand::SettleTask { group, rollout, task, permit, is_done: false, person };
+        mesh.submit_ok(1, again.clone());
+        mesh.run_task(1, unknown());
+        assert!(mesh.submit(1, again).outcome.is_err());
+        assert_eq!(mesh.outcome(), Some(unknown()));
+    }
+
+    #[test]
+    fn rollback_to_a_never_completed_release_runs_its_task() {
+        let mut mesh = with_task(TaskTime::Before);
+        mesh.steer(RolloutOperation::Abort).unwrap();
+        let applied =
+            mesh.submit(1, ClusterCommand::CreateRollout(mesh.rollback(mesh.new_release)));
+        mesh.rollout = RolloutId(applied.index);
+        assert!(mesh.grant_restart().is_err());
+        mesh.run_task(1, TaskOutcome::Succeeded);
+        mesh.grant_restart().unwrap();
+    }
+
+    #[test]
+    fn task_outcomes_are_kept_until_a_rollout_completes_the_release() {
+        let mut mesh = with_task(TaskTime::Before);
+        mesh.run_task(1, unknown());
+        mesh.steer(RolloutOperation::Abort).unwrap();
+        let stable = mesh.cluster.groups()[&mesh.group].stable.unwrap();
+        for _ in 0..20 {
+            let applied = mesh.submit(1, ClusterCommand::CreateRollout(mesh.rollback(stable)));
+            mesh.rollout = RolloutId(applied.index);
+            mesh.steer(RolloutOperation::Abort).unwrap();
+        }
+        mesh.roll_out(mesh.new_release);
+        assert_eq!(mesh.outcome(), Some(unknown()));
+    }
+
+    #[test]
+    fn a_server_with_a_failed_release_makes_room_for_the_task_of_the_next_one() {
+        let mut mesh = TestCluster::new(3, "1");
+        let (bad, stable) = (mesh.new_release, mesh.cluster.groups()[&mesh.group].stable.unwrap());
+        mesh.grant(&[2], PermitKind::Restart, &[]).unwrap();
+        mesh.begin(2).unwrap();
+        mesh.steer(RolloutOperation::Abort).unwrap();
+        let title = TaskSummary {
+            name: "migrate".parse().unwrap(),
+            when: TaskTime::Before,
+            each_server: false,
+        };
+        let (left, next) =
+            (mesh.rollout, mesh.register_with_tasks(&test_signer().1, 3, vec![title]));
+        assert_eq!(mesh.cluster.permit_of(node(2)).unwrap().step().unwrap().release, bad);
+        mesh.roll_out(next);
+        assert!(mesh.grant_task(1).is_err(), "the cap is used up");
+        mesh.close(
+            2,
+            2,
+            CloseProof::Ready { release: stable, rollout: left, settings: Default::default() },
+        )
+        .unwrap();
+        mesh.run_task(1, TaskOutcome::Succeeded);
+        mesh.grant_restart().unwrap();
+    }
+
+    #[test]
+    fn a_task_does_not_begin_once_its_rollout_has_stopped() {
+        let mut mesh = with_task(TaskTime::Before);
+        mesh.grant_task(1).unwrap();
+        mesh.begin(1).unwrap();
+        mesh.steer(RolloutOperation::Abort).unwrap();
+        assert!(mesh.begin(1).is_err(), "the first answer came too late");
+        mesh.close(1, 1, CloseProof::NeverBegan).unwrap();
+    }
+
+    #[test]
+    fn task_left_running_by_an_aborted_rollout_is_not_started_twice() {
+        let mut mesh = with_task(TaskTime::Before);
+        mesh.grant_task(1).unwrap();
+        mesh.begin(1).unwrap();
+        mesh.steer(RolloutOperation::Abort).unwrap();
+        mesh.roll_out(mesh.new_release);
+        assert!(mesh.grant_task(2).is_err());
+        mesh.close(1, 1, CloseProof::TaskEnded(TaskOutcome::Succeeded)).unwrap();
+        assert!(mesh.grant_task(2).is_err());
+        mesh.grant_restart().unwrap();
+    }
+
+    #[test]
+    fn a_rollout_ends_after_its_last_task() {
+        let mut mesh = with_task(TaskTime::After);
+        mesh.grant_restart().unwrap();
+        mesh.close(2, 2, CloseProof::NeverBegan).unwrap();
+        let found_on_target = mesh.cluster.groups()[&mesh.group].counted().collect();
+        let verdict = Some(crate::cluster::command::RolloutVerdict::Done);
+        let done = Decision { verdict, found_on_target, ..mesh.decision() };
+        assert!(mesh.submit(1, ClusterCommand::Decide(done)).outcome.is_err());
+        mesh.run_task(3, TaskOutcome::Succeeded);
+        mesh.complete();
+    }
+}

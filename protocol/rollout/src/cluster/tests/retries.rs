@@ -1,0 +1,222 @@
+//! Rules of the sixth level: repeated orders, retries, and the consent to downtime.
+
+use super::*;
+use crate::agent::balancer::BackendServer;
+use crate::agent::routes::{RequestOutcome, RouteCount};
+use crate::agent::visit::real_site::{ServingRelease, SiteVisitRequest, SiteVisitResult};
+use crate::agent::visit::{VisitMessage, VisitResponse, VisitResult};
+use crate::cluster::level::LevelRaise;
+use crate::cluster::observations::{ErrorRecord, GuardResult, RolloutObservations, RouteCoverage};
+use crate::cluster::policy::CapError;
+use crate::cluster::rollout::Rollout;
+use crate::cluster::settings::SettingsCommand;
+use crate::cluster::settings::definition::{DefineGroup, GroupDefinition};
+use crate::cluster::task::TaskOutcome;
+use baton_mesh::trust::credential::Permission;
+use baton_spec::task::TaskTime;
+
+impl TestCluster {
+    pub(crate) fn at_level_6(count: u8) -> Self {
+        let mut mesh = Self::new(count, "1");
+        mesh.submit_ok(
+            1,
+            ClusterCommand::RaiseLevel(LevelRaise { level: Level::SIXTH, person: None }),
+        );
+        mesh
+    }
+
+    pub(crate) fn raise_to(&mut self, level: Level) {
+        self.submit_ok(1, ClusterCommand::RaiseLevel(LevelRaise { level, person: None }));
+    }
+
+    fn same_deployment(&self) -> NewRollout {
+        NewRollout { direction: RolloutDirection::Forward, ..self.rollback(self.new_release) }
+    }
+
+    fn deploy_again(&mut self) -> Rollout {
+        self.submit_ok(1, ClusterCommand::CreateRollout(self.same_deployment()));
+        let rollout = self.cluster.groups()[&self.group].active().unwrap().clone();
+        assert_eq!(rollout.id, self.rollout);
+        rollout
+    }
+}
+
+#[test]
+fn repeated_deployment_overrules_neither_an_admin_nor_the_error_guard() {
+    let mut mesh = TestCluster::at_level_6(3);
+    mesh.steer(RolloutOperation::Pause).unwrap();
+    assert!(!mesh.deploy_again().may_start());
+    mesh.steer(RolloutOperation::Resume).unwrap();
+    mesh.steer(RolloutOperation::Resume).unwrap();
+
+    let (before, previous, release) = Default::default();
+    let errors = Some(ErrorRecord { before, previous, release, result: GuardResult::Failed });
+    let findings =
+        RolloutObservations { errors, has_failed: true, ..RolloutObservations::default() };
+    let verdict = Some(RolloutVerdict::Pause { hold: None, reason: "errors".to_owned() });
+    mesh.submit_ok(1, ClusterCommand::Decide(Decision { verdict, findings, ..mesh.decision() }));
+    assert!(!mesh.deploy_again().may_start());
+    mesh.submit_ok(
+        1,
+        ClusterCommand::CreateRollout(NewRollout { skips_guard: true, ..mesh.same_deployment() }),
+    );
+    assert!(mesh.deploy_again().may_start());
+}
+
+#[test]
+fn a_retry_repeats_a_task_only_if_that_is_known_to_have_failed() {
+    let reason = String::new;
+    for (outcome, runs) in [
+        (TaskOutcome::Failed { reason: reason() }, true),
+        (TaskOutcome::Unknown { reason: reason() }, false),
+    ] {
+        let mut mesh = TestCluster::at_level_6(3);
+        mesh.complete();
+        let title = TaskSummary {
+            name: "migrate".parse().unwrap(),
+            when: TaskTime::Before,
+            each_server: false,
+        };
+        mesh.new_release = mesh.register_with_tasks(&test_signer().1, 3, vec![title]);
+        mesh.roll_out(mesh.new_release);
+        mesh.submit_ok(
+            1,
+            ClusterCommand::Decide(Decision { task: Some(node(2)), ..mesh.decision() }),
+        );
+        mesh.begin(2).unwrap();
+        let early = mesh.same_deployment();
+        mesh.close(2, 2, CloseProof::TaskEnded(outcome)).unwrap();
+        mesh.submit(1, ClusterCommand::CreateRollout(early));
+        assert!(!mesh.cluster.groups()[&mesh.group].active().unwrap().may_start());
+        let rollout = mesh.deploy_again();
+        assert_eq!((rollout.may_start(), rollout.tasks[0].outcome.is_none()), (runs, runs));
+    }
+}
+
+#[test]
+fn a_consent_to_downtime_holds_for_one_rollout_and_needs_an_operator() {
+    let mut mesh = TestCluster::at_level_6(2);
+    let (group, old) = (mesh.group.clone(), mesh.cluster.groups()[&mesh.group].stable.unwrap());
+    mesh.submit_ok(
+        1,
+        ClusterCommand::Quarantine {
+            group: group.clone(),
+            node: node(2),
+            on: true,
+            person: String::new(),
+        },
+    );
+    assert_eq!(mesh.grant(&[1], PermitKind::Restart, &[]), Err(CapError::SingleServer.into()));
+    let consent = ClusterCommand::CreateRollout(NewRollout {
+        allow_downtime: true,
+        ..mesh.same_deployment()
+    });
+    let rights = Rights { deployments: Scope::All, groups: Scope::nothing(), ..Rights::all() };
+    let ci = Signer::issue(&test_signer().0, key(203), "ci".parse().unwrap(), rights, None);
+    assert!(mesh.cluster.check_author(mesh.now, node(1), Some(ci.credential()), &consent).is_err());
+    mesh.submit_ok(1, consent);
+    mesh.grant(&[1], PermitKind::Restart, &[]).unwrap();
+    mesh.close(1, 1, CloseProof::NeverBegan).unwrap();
+    mesh.complete();
+    mesh.new_release = mesh.register_changed(3, |_| {});
+    assert_eq!(
+        mesh.submit(1, ClusterCommand::CreateRollout(mesh.same_deployment())).outcome,
+        Err(CapError::SingleServer.into())
+    );
+    mesh.submit_ok(1, ClusterCommand::CreateRollout(mesh.rollback(old)));
+}
+
+#[test]
+fn level_6_encodings_match_golden_file() {
+    let mut mesh = TestCluster::at_level_6(2);
+    let consent = ClusterCommand::CreateRollout(NewRollout {
+        allow_downtime: true,
+        ..mesh.same_deployment()
+    });
+    let added = GroupDefinition {
+        disposable: Some(["/app/cache.db".to_owned()].into()),
+        ..GroupDefinition::default()
+    };
+    let order = DefineGroup { group: "new".parse().unwrap(), added, person: String::new() };
+    let define = ClusterCommand::Settings(SettingsCommand::Define(order));
+    let mut values =
+        vec![("CreateRollout", codec::encode(&consent)), ("Define", codec::encode(&define))];
+    mesh.submit_ok(1, consent);
+    mesh.submit_ok(1, define);
+    mesh.complete();
+    let NewRollout { group, expected, person, .. } = mesh.same_deployment();
+    mesh.submit_ok(1, ClusterCommand::Restart { group, expected, person, only: Some(node(2)) });
+    values.push(("Fleet", codec::encode(&mesh.cluster)));
+    let file = "[files]\nroot = 'www'\nclosed = ['www/a']\nfallback = 'b.html'\n[ready]\nintended = [403, 'POST /a 503']";
+    let spec = baton_spec::service::parse(file).unwrap().spec.unwrap();
+    let closing = mesh.register_changed(9, |header| {
+        (header.closed, header.intended) = (spec.site.closed.clone(), spec.ready.intended.clone())
+    });
+    let report = crate::agent::report::HealthReport {
+        site_visits: [(
+            mesh.group.clone(),
+            SiteVisitResult {
+                tours: vec![(
+                    ServingRelease::Old,
+                    VisitResult::from_front_page("/", VisitResponse::Loop),
+                )],
+                ..SiteVisitResult::default()
+            },
+        )]
+        .into(),
+        old_sites: [mesh.group.clone()].into(),
+        ..Default::default()
+    };
+    values.push(("ServiceSpec", codec::encode(&spec)));
+    values.push(("Header", codec::encode(&mesh.cluster.releases()[&closing].header)));
+    values.push(("Report", codec::encode(&report)));
+    let permissions = [
+        Permission::Rollback,
+        Permission::Promote,
+        Permission::Logs,
+        Permission::Build,
+        Permission::Dockerfile,
+    ]
+    .into();
+    values.push((
+        "Credential",
+        codec::encode(&test_signer().1.credential().with_permissions(permissions)),
+    ));
+    let pause = crate::cluster::rollout::HoldReason::IncompleteRollback.pause("no".to_owned());
+    let routes = [
+        RequestOutcome::Served,
+        RequestOutcome::CookieRedirect,
+        RequestOutcome::Error(500),
+        RequestOutcome::Hung,
+    ]
+    .map(|outcome| RouteCount { route: "GET /".into(), outcome, count: 2 });
+    let order = SiteVisitRequest {
+        sides: [(ServingRelease::New, ["10.0.0.1:80".parse().unwrap()].into())].into(),
+        ..SiteVisitRequest::default()
+    };
+    let coverage =
+        Some(RouteCoverage::Routes { unserved: vec!["POST /a".into()], more: 1, stalled: 2 });
+    values.extend([
+        (
+            "Server",
+            codec::encode(&BackendServer {
+                routes: Some(routes.into()),
+                stalled: Some(3),
+                ..BackendServer::up()
+            }),
+        ),
+        ("VisitWord", codec::encode(&VisitMessage::RealSite(order))),
+        (
+            "Findings",
+            codec::encode(&RolloutObservations { coverage, ..RolloutObservations::default() }),
+        ),
+        ("Compare", codec::encode(&RolloutVerdict::Compare(node(2)))),
+    ]);
+    values.push(("Verdict", codec::encode(&pause)));
+    assert!(values.iter().all(|(_, frame)| Level::for_frame(frame) == Level::SIXTH));
+    crate::golden::assert_matches(
+        "sixth.txt",
+        include_str!("../../../../golden/sixth.txt"),
+        &values,
+    );
+}

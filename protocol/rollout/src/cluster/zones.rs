@@ -1,0 +1,162 @@
+//! Zones of a group (rule Zones of `docs/safety.md`). A cloud's balancer may send a zone's users only to the servers there.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::ClusterState;
+use crate::cluster::group::Group;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId, ZoneName};
+use baton_base::mutant::{self, Mutant};
+
+/// Regard that the permits of a group have for zones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schemas", schemars(rename = "Zones"))]
+pub enum ZonePolicy {
+    /// Only the cap counts. Groups from before the fifth level have this.
+    #[default]
+    Ignore,
+    /// A zone with several servers keeps one in service.
+    Keep,
+    /// The same, and a rollout finishes one zone before it begins the next.
+    OneByOne,
+}
+
+impl ClusterState {
+    /// Returns the zone of a member.
+    pub fn zone_of(&self, node: NodeId) -> Option<&ZoneName> {
+        self.members.get(&node)?.zone.as_ref()
+    }
+
+    /// Returns the zone that would have no server of `group` in service if `node` went. `disrupted` is D, and `unavailable` is U.
+    pub fn emptied_zone(
+        &self,
+        (group, is_for_rollout): (&Group, bool),
+        (disrupted, unavailable): (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
+        node: NodeId,
+    ) -> Option<&ZoneName> {
+        let zone = self.zone_of(node).filter(|_| {
+            group.policy.zones != ZonePolicy::Ignore && !mutant::active(Mutant::ZoneEmptied)
+        })?;
+        let (same_zone, others): (Vec<_>, Vec<_>) = group
+            .counted()
+            .filter(|it| *it != node)
+            .partition(|it| self.zone_of(*it) == Some(zone));
+        let goes_back = is_for_rollout && self.uses_rollback_rule(group);
+        let keeps_serving = is_for_rollout
+            && group.members.get(&node).is_some_and(|it| it.ports.side_by_side.is_some());
+        let has_limit_override =
+            goes_back && group.active().is_some_and(|it| it.limits.max_unavailable.is_some());
+        // With a single zone, the cap says all.
+        if same_zone.is_empty() || others.is_empty() || keeps_serving || has_limit_override {
+            return None;
+        }
+        let is_last = same_zone
+            .iter()
+            .all(|server| disrupted.contains(server) || unavailable.contains(server));
+        // Dead servers hold up neither the way back nor the update of a server that is down itself.
+        let must_wait = !(goes_back || unavailable.contains(&node))
+            || same_zone.iter().any(|it| disrupted.contains(it));
+        (is_last && must_wait).then_some(zone)
+    }
+
+    /// Says that `node` has to stay.
+    pub fn last_in_zone_message(&self, node: NodeId, group: &GroupName, zone: &ZoneName) -> String {
+        format!("{} is the last server of {group} that serves in zone {zone}", self.node_name(node))
+    }
+
+    /// Returns the members of `behind` whose turn it is: all, or those of the zone that the rollout has begun. `holders` have a permit, and
+    /// `first` would go next.
+    pub fn next_in_zone_order(
+        &self,
+        group: &Group,
+        behind: &BTreeSet<NodeId>,
+        holders: &BTreeSet<NodeId>,
+        first: NodeId,
+    ) -> BTreeSet<NodeId> {
+        if group.policy.zones != ZonePolicy::OneByOne || group.is_rolling_back() {
+            return behind.clone();
+        }
+        let is_begun = |node: &&NodeId| {
+            group.counted().any(|server| {
+                !behind.contains(&server) && self.zone_of(server) == self.zone_of(**node)
+            })
+        };
+        let next = behind.intersection(holders).next().or_else(|| behind.iter().find(is_begun));
+        let zone = self.zone_of(next.copied().unwrap_or(first));
+        behind.iter().copied().filter(|it| self.zone_of(*it) == zone).collect_set()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::command::ClusterCommand;
+    use crate::cluster::level::LevelRaise;
+    use crate::cluster::permit::PermitKind::Restart;
+    use crate::cluster::policy::PolicyChange;
+    use crate::cluster::tests::{TestCluster, node};
+    use baton_base::id::Incarnation;
+    use baton_base::level::Level;
+
+    /// Returns a rollout on seven servers, of which three may be down. The first two are in zone a, and the others in b.
+    fn in_zones(zones: Option<ZonePolicy>) -> TestCluster {
+        let mut mesh = TestCluster::new(7, "3");
+        mesh.submit_ok(
+            1,
+            ClusterCommand::RaiseLevel(LevelRaise { level: Level::FIFTH, person: None }),
+        );
+        for number in 1..=7 {
+            let (addresses, zone) = (
+                mesh.cluster.members()[&node(number)].addresses.clone(),
+                if number <= 2 { "a" } else { "b" },
+            );
+            mesh.submit_ok(
+                number,
+                ClusterCommand::Describe {
+                    addresses,
+                    incarnation: Incarnation(1),
+                    zone: Some(zone.parse().ok()),
+                },
+            );
+        }
+        let change = PolicyChange { zones, ..PolicyChange::default() };
+        mesh.submit_ok(
+            1,
+            ClusterCommand::SetGroup { group: mesh.group.clone(), change, person: String::new() },
+        );
+        mesh
+    }
+
+    #[test]
+    fn permit_for_last_server_of_a_zone_is_rejected_unless_zones_are_ignored() {
+        let refusal =
+            in_zones(Some(ZonePolicy::Keep)).grant(&[1], Restart, &[2]).unwrap_err().to_string();
+        assert!(
+            refusal.contains("n1 is the last server of web that serves in zone a"),
+            "{refusal}"
+        );
+        assert_eq!(in_zones(Some(ZonePolicy::Keep)).grant(&[1], Restart, &[3]), Ok(()));
+        assert_eq!(in_zones(None).grant(&[1], Restart, &[2]), Ok(()));
+    }
+
+    #[test]
+    fn rollout_finishes_one_zone_before_the_next() {
+        let TestCluster { cluster, group, .. } = &in_zones(Some(ZonePolicy::OneByOne));
+        let nodes = |numbers: &[u8]| BTreeSet::from_iter(numbers.iter().map(|it| node(*it)));
+        let in_turn = |behind, holders, first| {
+            cluster.next_in_zone_order(
+                &cluster.groups()[group],
+                &nodes(behind),
+                &nodes(holders),
+                node(first),
+            )
+        };
+        assert_eq!(in_turn(&[1, 2, 3, 4, 5, 6, 7], &[], 2), nodes(&[1, 2]));
+        assert_eq!(in_turn(&[1, 2, 3, 4, 5, 6, 7], &[1], 3), nodes(&[1, 2]));
+        assert_eq!(in_turn(&[1, 2, 6, 7], &[], 1), nodes(&[6, 7]));
+    }
+}

@@ -1,0 +1,360 @@
+//! Evidence of the leader about the services, and its age.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::agent::balancer::BalancerStatus;
+use crate::agent::report::{HealthReport, ServiceCondition, ServiceReport};
+use crate::cluster::ClusterState;
+use crate::cluster::group::Group;
+use crate::cluster::roster::Member;
+use crate::coordinator::outage::Outage;
+use crate::coordinator::real_site::SiteCheck;
+use crate::coordinator::request_errors::history::RequestHistory;
+use crate::coordinator::visits::VisitChecks;
+use crate::monitor::observer::MemberOutage;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, Incarnation, NodeId, ReleaseId, Round, Term};
+use baton_base::limits::{HEALTH_REPORT_AGE_MAX, REASON_BYTES_MAX};
+use baton_base::mutant::{self, Mutant};
+use baton_base::text;
+use baton_base::time::Instant;
+
+/// Number of rounds whose time is remembered: more than there can be while evidence is fresh.
+const ROUNDS_MAX: usize = 64;
+
+/// How long a node counts as duplicated after its older incarnation was last heard.
+const DUPLICATE_TTL: Duration = Duration::from_secs(60);
+
+/// Reports, aged from the moment at which the leader asked the question that they answer. A report that was delayed is
+/// old when it arrives.
+#[derive(Debug)]
+pub struct HealthReports {
+    /// Last round in which the members were asked.
+    round: Round,
+    round_starts: VecDeque<(Round, Instant)>,
+    latest: BTreeMap<NodeId, (Instant, HealthReport)>,
+    /// Incarnation of each member in the log, and since when it is known here.
+    incarnations: BTreeMap<NodeId, (Incarnation, Instant)>,
+    /// Members whose older incarnation was heard beside the current one, and when last.
+    duplicates: BTreeMap<NodeId, Instant>,
+    /// Time of the last reading that each watcher has had of each of its balancers, or of its first attempt.
+    read_at: BTreeMap<NodeId, BTreeMap<GroupName, Instant>>,
+    pub(super) requests: BTreeMap<GroupName, RequestHistory>,
+    pub(super) outages: BTreeMap<GroupName, Outage>,
+    pub(super) visit_checks: BTreeMap<GroupName, VisitChecks>,
+    pub(super) site_checks: BTreeMap<GroupName, SiteCheck>,
+}
+
+impl HealthReports {
+    /// Creates empty evidence for the leader's term `term`.
+    pub fn new(term: Term) -> Self {
+        Self {
+            round: Round { term, number: 0 },
+            round_starts: VecDeque::new(),
+            latest: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
+            duplicates: BTreeMap::new(),
+            read_at: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            outages: BTreeMap::new(),
+            visit_checks: BTreeMap::new(),
+            site_checks: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the last round in which the members were asked.
+    pub fn round(&self) -> Round {
+        self.round
+    }
+
+    /// Returns the leader's term.
+    pub fn term(&self) -> Term {
+        self.round.term
+    }
+
+    /// Starts the next round of questions, asked at `now`.
+    pub fn start_round(&mut self, now: Instant) -> Round {
+        self.round = self.round.next();
+        self.round_starts.push_back((self.round, now));
+        if self.round_starts.len() > ROUNDS_MAX {
+            self.round_starts.pop_front();
+        }
+        self.round
+    }
+
+    /// Stores a member's report, and returns whether it tells anything new. A report that answers no known round is
+    /// ignored, because its age is unknown.
+    pub fn record(&mut self, now: Instant, node: NodeId, report: HealthReport) -> bool {
+        // The round includes the term: this node may have led before, and counted its rounds from 1 then too.
+        let asked = self.round_starts.iter().find(|(round, _)| *round == report.round);
+        let Some((_, asked_at)) = asked else {
+            return false;
+        };
+        let older = |(present, since): &(Incarnation, Instant)| {
+            report.incarnation < *present && *asked_at > *since
+        };
+        if self.incarnations.get(&node).is_some_and(older) {
+            // An old incarnation was asked after the log had a newer one, and still answers: both run. This report must
+            // not replace that of the other one, which may be out of service.
+            self.duplicates.insert(node, now).is_none()
+        } else {
+            // The old report counted as missing after a long silence, so any report changes the evidence.
+            let has_changed = self.latest.get(&node).is_none_or(|(at, last)| {
+                asked_at.since(*at) > HEALTH_REPORT_AGE_MAX || !last.is_equivalent(&report)
+            });
+            if !report.balancers.is_empty() {
+                let before = self.read_at.remove(&node).unwrap_or_default();
+                let times = report.balancers.iter().map(|(name, reading)| {
+                    let kept = before
+                        .get(name)
+                        .filter(|_| !matches!(reading.status, BalancerStatus::Seen(_)));
+                    (name.clone(), *kept.unwrap_or(asked_at))
+                });
+                self.read_at.insert(node, times.collect_map());
+            }
+            self.latest.insert(node, (*asked_at, report));
+            has_changed
+        }
+    }
+
+    /// Follows changes of the members and their incarnations.
+    pub fn sync_members(&mut self, now: Instant, cluster: &ClusterState) {
+        self.latest.retain(|node, _| cluster.members().contains_key(node));
+        self.incarnations.retain(|node, _| cluster.members().contains_key(node));
+        self.duplicates.retain(|node, _| cluster.members().contains_key(node));
+        self.read_at.retain(|node, _| cluster.members().contains_key(node));
+        for (node, member) in cluster.members() {
+            let known =
+                self.incarnations.get(node).is_some_and(|(known, _)| *known == member.incarnation);
+            if !known {
+                self.incarnations.insert(*node, (member.incarnation, now));
+            }
+        }
+    }
+
+    /// Whether two incarnations of `node` answer at the same time. Its disk was cloned or restored, and neither may
+    /// move anything.
+    pub fn is_duplicated(&self, now: Instant, node: NodeId) -> bool {
+        self.duplicates.get(&node).is_some_and(|heard| now.since(*heard) <= DUPLICATE_TTL)
+    }
+
+    /// Whether the members have had time to answer this leader.
+    pub fn has_waited_for_reports(&self, now: Instant) -> bool {
+        self.round_starts
+            .front()
+            .is_some_and(|(_, first)| now.since(*first) > HEALTH_REPORT_AGE_MAX)
+    }
+
+    /// Returns the members that have `release` staged, by the last report of each.
+    pub fn nodes_with_release(&self, release: ReleaseId) -> impl Iterator<Item = NodeId> {
+        let has = move |(_, (_, report)): &(&NodeId, &(Instant, HealthReport))| {
+            report.staged.contains(&release)
+        };
+        self.latest.iter().filter(has).map(|(node, _)| *node)
+    }
+
+    /// Returns the members without a fresh report. A silence counts from the last answer, or from the election of this leader.
+    pub fn unreachable_members(&self, now: Instant, cluster: &ClusterState) -> Vec<MemberOutage> {
+        let reports = self.fresh_reports(now, cluster, cluster.members().keys().copied());
+        let silence = |(node, _)| {
+            let answered = self.latest.get(&node).map(|(at, _)| *at);
+            let known = self.incarnations.get(&node).map(|(_, since)| *since);
+            let since = answered.or(known).unwrap_or(now);
+            MemberOutage { node, occasion: since.as_micros(), length: now.since(since) }
+        };
+        reports.filter(|(_, report)| report.is_none()).map(silence).collect()
+    }
+
+    /// Returns the time since which `node` has had no reading of its balancer for a group. It begins with this leader at the earliest.
+    pub(super) fn last_read(&self, node: NodeId, group: &GroupName) -> Option<Instant> {
+        let read = self.read_at.get(&node).and_then(|it| it.get(group));
+        read.or_else(|| self.incarnations.get(&node).map(|(_, since)| since)).copied()
+    }
+
+    /// Returns the last report of `node`, however old.
+    pub fn last_report(&self, node: NodeId) -> Option<&HealthReport> {
+        self.latest.get(&node).map(|(_, report)| report)
+    }
+
+    /// Returns the report of `node`, if it is fresh and from the incarnation in the log.
+    pub fn fresh_report(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        node: NodeId,
+    ) -> Option<&HealthReport> {
+        report_if_fresh(now, cluster.members().get(&node)?, self.latest.get(&node)?)
+    }
+
+    /// Returns the fresh reports of `nodes`, which must be in ascending order. For a whole large mesh, this takes a
+    /// tenth of the time of single lookups.
+    pub(super) fn fresh_reports<'a>(
+        &'a self,
+        now: Instant,
+        cluster: &'a ClusterState,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> impl Iterator<Item = (NodeId, Option<&'a HealthReport>)> {
+        let mut reports = self.latest.iter().peekable();
+        let mut members = cluster.members().iter().peekable();
+        nodes.map(move |node| {
+            while reports.next_if(|(other, _)| **other < node).is_some() {}
+            while members.next_if(|(other, _)| **other < node).is_some() {}
+            let report = reports.peek().filter(|(other, _)| **other == node);
+            let member = members.peek().filter(|(other, _)| **other == node);
+            let both = member.zip(report);
+            (node, both.and_then(|((_, member), (_, report))| report_if_fresh(now, member, report)))
+        })
+    }
+
+    /// Returns the latest status of `node`'s service in `group`, unless the report is too old.
+    pub fn service(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        group: &GroupName,
+        node: NodeId,
+    ) -> Option<&ServiceReport> {
+        self.fresh_report(now, cluster, node)?.services.get(group)
+    }
+
+    /// Whether `node` is proven to run `release` and to serve.
+    pub fn serves(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        group: &GroupName,
+        node: NodeId,
+        release: ReleaseId,
+    ) -> bool {
+        self.service(now, cluster, group, node).is_some_and(|service| {
+            service.condition.is_available() && service.release == Some(release)
+        })
+    }
+
+    /// Whether `node` goes to `release` by a switch of files, by its own fresh report.
+    pub fn switches_to(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        group: &GroupName,
+        node: NodeId,
+        release: ReleaseId,
+    ) -> bool {
+        self.service(now, cluster, group, node)
+            .is_some_and(|it| it.files.switches_to == Some(release))
+    }
+
+    /// Whether `node` is proven available: by its own report, and by the balancers if any node reads them.
+    pub fn is_available(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        group: &GroupName,
+        node: NodeId,
+    ) -> bool {
+        let service = self.service(now, cluster, group, node);
+        service.is_some_and(|service| service.condition.is_available())
+            && self.receives_traffic(now, cluster, group, node)
+    }
+
+    /// Returns U: the members of `group` that are not proven available.
+    pub fn unavailable(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        group: &Group,
+    ) -> BTreeSet<NodeId> {
+        if mutant::active(Mutant::CapOverLiveOnly) {
+            return BTreeSet::new();
+        }
+        let proven = |node: NodeId, report: Option<&HealthReport>| match report {
+            // Silence is not consent: a server that does not answer looks like one that has failed.
+            None => mutant::active(Mutant::SilenceIsConsent),
+            Some(report) => {
+                report.services.get(name).is_some_and(|service| service.condition.is_available())
+                    && self.receives_traffic(now, cluster, name, node)
+            }
+        };
+        let reports = self.fresh_reports(now, cluster, group.counted());
+        reports.filter(|(node, report)| !proven(*node, *report)).map(|(node, _)| node).collect_set()
+    }
+
+    /// Describes why `node` is not available in `group`.
+    pub fn describe_unavailability(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        group: &GroupName,
+        node: NodeId,
+    ) -> String {
+        if self.is_duplicated(now, node) {
+            return "there twice, from a cloned or restored disk: stop one of them".to_owned();
+        }
+        let maintenance = cluster.describe_maintenance(node);
+        maintenance.unwrap_or_else(|| self.describe_service(now, cluster, group, node))
+    }
+
+    /// Like [`Self::describe_unavailability`], but names the balancer if that does not send to a service that is ready.
+    pub fn unavailability_reason(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        group: &GroupName,
+        node: NodeId,
+    ) -> String {
+        let reason = self
+            .balancer_problem(now, cluster, group, node)
+            .unwrap_or_else(|| self.describe_unavailability(now, cluster, group, node));
+        text::shorten(&reason, REASON_BYTES_MAX)
+    }
+
+    /// Says why a service that is ready is not seen to get users.
+    pub(super) fn balancer_problem(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        group: &GroupName,
+        node: NodeId,
+    ) -> Option<String> {
+        let service = self.service(now, cluster, group, node);
+        let is_ready = service.is_some_and(|it| it.condition.is_available())
+            && !cluster.is_in_maintenance(node);
+        let problem = is_ready.then(|| {
+            let unread = || self.read_problem(now, cluster, group, cluster.groups().get(group)?);
+            self.describe_exclusion(now, cluster, group, node)
+                .or_else(|| self.local_nginx_problem(now, cluster, group, node))
+                .or_else(unread)
+        });
+        problem.flatten()
+    }
+
+    /// Describes why the service of `node` in `group` is not available, regardless of any maintenance.
+    pub fn describe_service(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        group: &GroupName,
+        node: NodeId,
+    ) -> String {
+        if self.fresh_report(now, cluster, node).is_none() {
+            return "silent".to_owned();
+        }
+        let service = self.service(now, cluster, group, node);
+        service.map_or(&ServiceCondition::Absent, |service| &service.condition).describe()
+    }
+}
+
+/// Returns the report, if it is not too old and from the incarnation in the log.
+fn report_if_fresh<'a>(
+    now: Instant,
+    member: &Member,
+    (asked_at, report): &'a (Instant, HealthReport),
+) -> Option<&'a HealthReport> {
+    // The age counts from the question. A report may have waited in a queue for longer than it was on its way. One of
+    // another incarnation says nothing about the service, which may have stopped with the old daemon.
+    let young =
+        now.since(*asked_at) <= HEALTH_REPORT_AGE_MAX || mutant::active(Mutant::OldEvidence);
+    (young && report.incarnation == member.incarnation).then_some(report)
+}

@@ -1,0 +1,133 @@
+//! Way back: the servers return to the previous release, and those that are gone are left behind.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use super::{RolloutEvaluation, RolloutProgress, SERVICE_OUTPUT_BYTES_MAX};
+use crate::agent::balancer::TrafficUpdate;
+use crate::agent::report::ServiceCondition;
+use crate::cluster::command::{Decision, RolloutVerdict};
+use crate::cluster::rollout::HoldReason;
+use crate::legacy_text::INCOMPLETE;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{NodeId, ReleaseId};
+use baton_base::level::Level;
+use baton_base::text;
+
+/// Silence after which a rollback ends without a server. A restart of its daemon takes less.
+const LEAVE_BEHIND_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl RolloutEvaluation<'_> {
+    /// Continues a rollback that has paused at a server, once that server has proved ready after all, as after a power failure.
+    pub(super) fn resume_after_recovery(self) -> Option<Decision> {
+        let is_stuck = self.rollout.hold_reason() == Some(HoldReason::IncompleteRollback);
+        let fails = |node| {
+            let service = self.service(node);
+            service.is_some_and(|report| {
+                matches!(
+                    report.condition,
+                    ServiceCondition::Unready { .. } | ServiceCondition::Dead { .. }
+                )
+            })
+        };
+        let may_resume = is_stuck
+            && self.cluster.level() >= Level::FOURTH
+            && self.rollout.switch.is_none()
+            && self.permits().all(|permit| permit.failure().is_none())
+            && !self.group.counted().any(fails);
+        may_resume.then(|| self.decision_with(RolloutVerdict::Retry(())))
+    }
+
+    pub(super) fn judge_rollback(self, progress: &mut RolloutProgress) -> Option<Decision> {
+        let target = self.rollout.previous?;
+        let failed =
+            self.permits().find_map(|permit| Some((permit.node, permit.failure()?.to_owned())));
+        if let Some((node, failure)) = failed.or_else(|| self.find_dead_spare(progress, target)) {
+            let failure = text::shorten(&failure, SERVICE_OUTPUT_BYTES_MAX);
+            let reason = format!(
+                "{INCOMPLETE}: {} is not ready on the release before either: {failure}\nMend it, then continue the rollback with: \
+                 baton rollout resume -g {}",
+                self.node_name(node),
+                self.name
+            );
+            return Some(self.decision_with(HoldReason::IncompleteRollback.pause(reason)));
+        }
+        let behind = self.awaited_members(target);
+        let found = self.already_on_target(&behind, target);
+        if !found.is_empty() {
+            return Some(Decision { found_on_target: found, ..self.empty_decision() });
+        }
+        if self.is_overlap_over(target) {
+            return Some(self.decision_with(RolloutVerdict::CompleteSwitch));
+        }
+        if behind.is_empty()
+            && self.permits().next().is_none()
+            && self.incomplete_switch(target).is_none()
+        {
+            return Some(self.decision_with(RolloutVerdict::RolledBack));
+        }
+        let decision = self.grant_permits(&behind, target, behind.len());
+        self.decide_or_block(progress, &behind, decision)
+    }
+
+    /// Returns the members that the rollout waits for.
+    pub(super) fn awaited_members(self, target: ReleaseId) -> BTreeSet<NodeId> {
+        let gone = self.gone_members();
+        self.cluster
+            .pending_members(self.group, target)
+            .filter(|node| !gone.contains(node))
+            .collect_set()
+    }
+
+    /// Returns the members without which the way back may end: they are silent, and no balancer is seen to send to them.
+    pub(super) fn gone_members(self) -> BTreeSet<NodeId> {
+        let Self { now, cluster, reports: evidence, name, group, .. } = self;
+        if !cluster.uses_rollback_rule(group)
+            || group.counted().all(|node| self.is_unreachable(node))
+        {
+            return BTreeSet::new();
+        }
+        let unreachable = evidence
+            .unreachable_members(now, cluster)
+            .into_iter()
+            .filter(|it| it.length >= LEAVE_BEHIND_TIMEOUT);
+        let is_unused = |node: &NodeId| {
+            evidence
+                .effective_traffic(now, cluster, name, *node)
+                .is_none_or(TrafficUpdate::is_cut_off)
+        };
+        let has_no_step =
+            |node: &NodeId| cluster.permit_in(name, *node).is_none_or(|it| it.step().is_none());
+        unreachable
+            .map(|it| it.node)
+            .filter(|node| group.members.contains_key(node))
+            .filter(is_unused)
+            .filter(has_no_step)
+            .collect_set()
+    }
+
+    /// Names the last serving server, if only its downtime would complete the way back.
+    pub(super) fn last_server_blocker(self, behind: &BTreeSet<NodeId>) -> Option<String> {
+        let (rollback, name) = (self.cluster.rollback_rule(self.group)?, self.name);
+        let out = self.reports.unavailable(self.now, self.cluster, name, self.group);
+        let node = behind
+            .iter()
+            .find(|node| !out.contains(node) && rollback.is_indispensable(&out, **node))?;
+        Some(format!(
+            "{} is the last server that serves, and all requests would fail during its restart. To go on: baton rollback -g {name} --allow-downtime",
+            self.node_name(*node)
+        ))
+    }
+
+    /// Names the command that lets the other servers go back beside the open permits.
+    pub(super) fn wider_cap_advice(self) -> Option<String> {
+        self.cluster.rollback_rule(self.group)?;
+        let holders = self.cluster.disrupted(self.name, self.group);
+        self.awaited_members(self.rollout.target()?).difference(&holders).next()?;
+        Some(format!(
+            ". To let the others go back meanwhile: baton rollback -g {} --max-unavailable {}",
+            self.name,
+            holders.len() + 1
+        ))
+    }
+}

@@ -1,0 +1,65 @@
+//! Test for few requests: nearly all of a release fail, and nearly none of another. The sequential test looks only at the failures, and
+//! on two servers needs 18 of them. Fisher's exact test also weighs the successes, and needs 7.
+
+use super::statistics::{Assessment, Certainty, RequestPeriod};
+use crate::agent::request_counts::RequestCount;
+
+/// Latest requests that are looked at. More are a matter for the sequential test.
+const REQUESTS_MAX: u64 = 60;
+
+/// Chance of the result up to which a release is worse, and up to which it is suspect.
+const WORSE_P_MAX: f64 = 0.001;
+const SUSPECT_P_MAX: f64 = 0.01;
+
+/// Periods in which a release must fail to be worse, because failures come in clusters.
+const PERIODS_MIN: usize = 4;
+
+/// Judges the latest periods, given the oldest first. `baseline` requests can make a release suspect, and only those beside it worse.
+pub(super) fn assess(periods: &[RequestPeriod], baseline: RequestCount) -> Assessment {
+    let (mut sum, mut failing, mut result) = (RequestPeriod::default(), 0, Assessment::default());
+    for period in periods.iter().rev() {
+        sum = RequestPeriod {
+            judged: sum.judged + period.judged,
+            others: sum.others + period.others,
+        };
+        failing += usize::from(period.judged.failed > 0);
+        let RequestPeriod { judged: tried, others } = sum;
+        if tried.total() > REQUESTS_MAX {
+            break;
+        }
+        let certainty = match () {
+            () if period.judged.failed == 0
+                || tried.failure_rate() < 0.75
+                || others.failure_rate() > 0.125 =>
+            {
+                continue;
+            }
+            () if failing >= PERIODS_MIN && p_value(tried, others) <= WORSE_P_MAX => {
+                Certainty::Worse
+            }
+            () if tried.failed > 1 && p_value(tried, others + baseline) <= SUSPECT_P_MAX => {
+                Certainty::Suspect
+            }
+            () if baseline.failure_rate() <= 0.25 => Certainty::Doubtful,
+            () => continue,
+        };
+        if certainty >= result.certainty {
+            let measure = if others.total() > 0 { others } else { baseline };
+            result = Assessment { certainty, tried, baseline: measure, has_ended: false };
+        }
+    }
+    result
+}
+
+/// Returns the chance that `tried` gets so many of the failures, if each request is as likely to have one.
+fn p_value(tried: RequestCount, others: RequestCount) -> f64 {
+    let all = tried + others;
+    let ln_binomial = |n: u64, k: u64| {
+        (0..k).map(|index| (n.saturating_sub(index) as f64 / (index + 1) as f64).ln()).sum::<f64>()
+    };
+    let ln_probability = |failed| {
+        ln_binomial(all.failed, failed) + ln_binomial(all.served, tried.total() - failed)
+            - ln_binomial(all.total(), tried.total())
+    };
+    (tried.failed..=tried.total()).map(|failed| ln_probability(failed).exp()).sum()
+}

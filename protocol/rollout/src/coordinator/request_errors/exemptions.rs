@@ -1,0 +1,60 @@
+//! Answers that look like failures and are none: those that `baton.toml` names, limits of rates, refusals of unknown paths, and redirects that set a cookie.
+
+use crate::agent::request_counts::RequestCount;
+use crate::agent::routes::{RequestOutcome, RouteCount};
+use crate::coordinator::routes::history::RouteHistory;
+use baton_spec::intended::IntendedResponses;
+
+/// Facts about the release that has answered.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Exemptions<'a> {
+    pub(super) intended: Option<&'a IntendedResponses>,
+    /// Whether a visit, which is slow and keeps its cookies, gets through.
+    pub(super) reaches_page: bool,
+    pub(super) past: &'a RouteHistory,
+}
+
+impl Exemptions<'_> {
+    pub(super) fn covers(self, ended: &RouteCount) -> bool {
+        match ended.outcome {
+            RequestOutcome::CookieRedirect | RequestOutcome::Error(429) if self.reaches_page => {
+                true
+            }
+            RequestOutcome::Error(..500) if !self.past.has_worked(&ended.route) => true,
+            RequestOutcome::Error(status) => {
+                self.intended.is_some_and(|intended| intended.covers(&ended.route, status))
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns requests with the excused ones as served. Without their `routes`, only a whole class of statuses can be excused.
+    pub(super) fn apply(
+        self,
+        mut count: RequestCount,
+        routes: Option<&[RouteCount]>,
+    ) -> RequestCount {
+        let exempt = routes
+            .into_iter()
+            .flatten()
+            .filter(|ended| self.covers(ended))
+            .map(|ended| (ended.outcome, u64::from(ended.count)));
+        let classes = [4, 5].into_iter().filter(|class| {
+            routes.is_none() && self.intended.is_some_and(|intended| intended.covers_class(*class))
+        });
+        for (outcome, number) in
+            exempt.chain(classes.map(|class| (RequestOutcome::Error(class * 100), u64::MAX)))
+        {
+            let counter = match outcome {
+                RequestOutcome::Error(500..) => {
+                    count.served = count.served.saturating_add(number.min(count.failed));
+                    &mut count.failed
+                }
+                RequestOutcome::Error(_) => &mut count.refused,
+                _ => &mut count.details.redirected,
+            };
+            *counter = counter.saturating_sub(number);
+        }
+        count
+    }
+}

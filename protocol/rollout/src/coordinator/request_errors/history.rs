@@ -1,0 +1,298 @@
+//! Requests of each instance of a group in the last minutes, from the counters of its balancers.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::exemptions::Exemptions;
+use super::symptom::Symptom;
+use super::timeline::RequestTimeline;
+use crate::agent::balancer::BackendServer;
+use crate::agent::report::{ServiceCondition, ServiceReport};
+use crate::agent::request_counts::RequestCount;
+use crate::agent::routes::RequestOutcome;
+use crate::cluster::group::Ports;
+use crate::coordinator::routes::history::RouteHistory;
+use crate::coordinator::routes::stalls::StalledRequests;
+use crate::slot::{SideBySide, Slot};
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{NodeId, ReleaseId};
+use baton_base::time::Instant;
+use baton_spec::intended::IntendedResponses;
+
+/// Seconds for which requests are remembered.
+pub const HISTORY_SECONDS: u64 = 300;
+/// Longest pause between two readings, in seconds, for which the requests in between are counted. In a longer one, the server
+/// may have changed its release twice.
+const GAP_MAX: u64 = 3;
+
+/// Id under which the routes keep their past from before the last change of settings.
+pub const REPLACED_SETTINGS: ReleaseId = ReleaseId([0; 32]);
+
+/// Second of the leader's clock.
+pub type Second = u64;
+/// Requests by the second. It has every second in which a balancer was seen to use the instances, also one without requests.
+pub type RequestSeries = BTreeMap<Second, RequestCount>;
+
+/// Returns the second of a moment.
+pub fn second(now: Instant) -> Second {
+    now.since(Instant::ZERO).as_secs()
+}
+
+/// Counter of one balancer for one instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CounterId {
+    /// Node that reads the balancer.
+    pub watcher: NodeId,
+    /// Server of the instance.
+    pub node: NodeId,
+    /// Slot of the instance.
+    pub slot: Slot,
+}
+
+/// Last reading of a counter.
+#[derive(Clone, Copy, Debug)]
+struct CounterSample {
+    at: Second,
+    count: RequestCount,
+    /// Release that gets the requests from here on.
+    release: Option<ReleaseId>,
+    has_routes: bool,
+}
+
+/// Requests of one group. A new leader begins without any.
+#[derive(Debug, Default)]
+pub struct RequestHistory {
+    last_samples: BTreeMap<CounterId, CounterSample>,
+    instances: BTreeMap<(NodeId, ReleaseId), VecDeque<(Second, RequestCount)>>,
+    /// Requests since the start of the last rollout.
+    pub timeline: RequestTimeline,
+    /// Requests of each route.
+    pub routes: RouteHistory,
+    pub(in crate::coordinator) stalls: StalledRequests,
+    /// Release that answers even a visit of the real site with 429.
+    pub(in crate::coordinator) rate_limited_release: Option<ReleaseId>,
+}
+
+impl RequestHistory {
+    /// Takes a reading of a server in a balancer, with the fresh report of its service.
+    pub fn record_sample<'a>(
+        &mut self,
+        now: Second,
+        id: CounterId,
+        server: &BackendServer,
+        service: Option<(&ServiceReport, Ports)>,
+        intended: impl Fn(ReleaseId) -> Option<&'a IntendedResponses>,
+    ) {
+        let Some(count) = server.requests else { return };
+        let last = self.last_samples.get(&id).copied();
+        // The connections that a restart ends are errors to the balancer, and belong to neither release. So a release counts
+        // only from the reading at which the balancer sends to it.
+        let release = service
+            .and_then(|(service, ports)| responding_release(service, ports, id.slot, server))
+            .filter(|answering| {
+                server.sends || last.is_some_and(|last| last.release == Some(*answering))
+            });
+        self.last_samples.insert(
+            id,
+            CounterSample { at: now, count, release, has_routes: server.routes.is_some() },
+        );
+        if let Some(stalled) = server.stalled {
+            self.stalls.record_sample(now, id, release, stalled);
+        }
+        let last = last
+            .filter(|sample| sample.release == release && now.saturating_sub(sample.at) <= GAP_MAX);
+        // After a reload, the balancer counts from 0 again. That loses the requests of one reading.
+        if let Some((release, new)) = release.zip(last.and_then(|it| count.checked_sub(it.count)))
+            && (server.sends || new != RequestCount::default())
+        {
+            let reaches_page = service.is_some_and(|(service, _)| !service.visit.lacks_page)
+                && self.rate_limited_release != Some(release);
+            let exemptions =
+                Exemptions { intended: intended(release), reaches_page, past: &self.routes };
+            // A report may repeat the last reading.
+            let routes = server.routes.iter().flatten().filter(|_| new != RequestCount::default());
+            let routes = Vec::from_iter(routes.filter(|ended| {
+                !matches!(ended.outcome, RequestOutcome::Error(_)) || !exemptions.covers(ended)
+            }));
+            let judged = exemptions.apply(new, server.routes.as_deref());
+            self.add(now, (id.node, release), judged);
+            routes.into_iter().for_each(|ended| self.routes.add(now, (id.node, release), ended));
+        }
+    }
+
+    /// Adds requests of an instance.
+    pub fn add(&mut self, now: Second, instance: (NodeId, ReleaseId), count: RequestCount) {
+        let series = self.instances.entry(instance).or_default();
+        match series.back_mut().filter(|(second, _)| *second == now) {
+            Some((_, sum)) => *sum += count,
+            None => series.push_back((now, count)),
+        }
+        self.timeline.add(now, instance.1, count);
+    }
+
+    /// Returns whether the instances of `release` serve less than half as many users from the second `from` on as those of `previous`
+    /// did. A scanner only adds refused requests, also where a balancer sends all of them to one server.
+    pub fn has_lost_users(
+        &self,
+        (release, from): (ReleaseId, Second),
+        previous: ReleaseId,
+    ) -> bool {
+        let rate = |release, from| {
+            let instances = self.instances.keys().filter(|(_, it)| *it == release);
+            let served = instances
+                .flat_map(|it| self.seconds(*it, from))
+                .map(|(_, it)| Symptom::Refused.as_failures(it).served);
+            let (sum, seconds) = served
+                .fold((0_u64, 0_u64), |(sum, seconds), it| (sum.saturating_add(it), seconds + 1));
+            sum as f64 / seconds.max(1) as f64
+        };
+        2.0 * rate(release, from) < rate(previous, 0)
+    }
+
+    /// Returns the requests with a symptom as failures. Each instance of `release` begins when it is warm, counted from the second `from`.
+    pub(in crate::coordinator) fn with_symptom_as_failure(
+        &self,
+        symptom: Symptom,
+        (release, from): (ReleaseId, Second),
+    ) -> Self {
+        let series = |instance: &(NodeId, ReleaseId)| {
+            let is_new = instance.1 == release;
+            let first =
+                if is_new { self.warmup_end(*instance, from, symptom.warmup_seconds()) } else { 0 };
+            let seconds = self.seconds(*instance, first);
+            (*instance, seconds.map(|(second, it)| (second, symptom.as_failures(it))).collect())
+        };
+        Self { instances: self.instances.keys().map(series).collect_map(), ..Self::default() }
+    }
+
+    /// Returns the requests of `release` from the second `from` on, without the first `warmup` seconds of each instance since `began`.
+    pub fn total_after_warmup(
+        &self,
+        (release, began): (ReleaseId, Second),
+        warmup: u64,
+        from: Second,
+    ) -> RequestCount {
+        let instances = self.instances.keys().filter(|(_, it)| *it == release);
+        let seconds = |instance: &_| {
+            self.seconds(*instance, self.warmup_end(*instance, began, warmup).max(from))
+        };
+        instances.flat_map(seconds).map(|(_, count)| count).sum()
+    }
+
+    pub(in crate::coordinator) fn warmup_end(
+        &self,
+        instance: (NodeId, ReleaseId),
+        began: Second,
+        warmup: u64,
+    ) -> Second {
+        self.seconds(instance, began).next().map_or(began, |(first, _)| first + warmup)
+    }
+
+    /// Returns the last second in which a balancer was seen to use `release`.
+    pub fn last_second(&self, release: ReleaseId) -> Option<Second> {
+        let own = self.instances.iter().filter(|((_, it), _)| *it == release);
+        own.filter_map(|(_, series)| Some(series.back()?.0)).max()
+    }
+
+    /// Lets the requests that were counted as `new` stand for `release`, and forgets its earlier ones, if there are such requests.
+    pub fn replace_release(&mut self, release: ReleaseId, new: ReleaseId) {
+        if new == release || self.last_second(new).is_none() {
+            return;
+        }
+        self.routes.rename(release, REPLACED_SETTINGS);
+        self.routes.rename(new, release);
+        let kept =
+            core::mem::take(&mut self.instances).into_iter().filter(|((_, it), _)| *it != release);
+        self.instances = kept
+            .map(|((node, counted_as), all)| {
+                ((node, if counted_as == new { release } else { counted_as }), all)
+            })
+            .collect_map();
+    }
+
+    /// Forgets what is too old.
+    pub fn prune(&mut self, now: Second) {
+        self.routes.prune(now);
+        let is_old = |second: Second| second + HISTORY_SECONDS < now;
+        self.last_samples.retain(|_, it| !is_old(it.at));
+        self.instances.retain(|_, series| {
+            series.drain(..series.partition_point(|(second, _)| is_old(*second)));
+            !series.is_empty()
+        });
+    }
+
+    /// Returns the requests of the chosen instances alone.
+    #[must_use]
+    pub fn filtered(&self, is_chosen: impl Fn(NodeId, ReleaseId) -> bool) -> Self {
+        let chosen =
+            self.instances.iter().filter(|((node, release), _)| is_chosen(*node, *release));
+        Self {
+            instances: chosen.map(|(key, it)| (*key, it.clone())).collect_map(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether any balancer tells the paths of its requests.
+    pub fn has_routes(&self) -> bool {
+        self.last_samples.values().any(|reading| reading.has_routes)
+    }
+
+    /// Returns whether any balancer counts requests.
+    pub fn is_counted(&self) -> bool {
+        !self.last_samples.is_empty()
+    }
+
+    /// Returns the requests of each instance from the second `from` on.
+    pub fn totals(
+        &self,
+        from: Second,
+    ) -> impl Iterator<Item = ((NodeId, ReleaseId), RequestCount)> {
+        self.instances.keys().map(move |instance| {
+            (*instance, self.seconds(*instance, from).map(|(_, count)| count).sum())
+        })
+    }
+
+    /// Returns the requests of one instance from the second `from` on.
+    pub fn seconds(
+        &self,
+        instance: (NodeId, ReleaseId),
+        from: Second,
+    ) -> impl Iterator<Item = (Second, RequestCount)> {
+        let series = self.instances.get(&instance).into_iter();
+        series
+            .flat_map(move |seconds| {
+                seconds.range(seconds.partition_point(|(second, _)| *second < from)..)
+            })
+            .copied()
+    }
+
+    /// Returns the requests of the chosen instances together, from the second `from` on.
+    pub fn series(
+        &self,
+        from: Second,
+        is_chosen: impl Fn(NodeId, ReleaseId) -> bool,
+    ) -> RequestSeries {
+        let chosen = self.instances.keys().filter(|(node, release)| is_chosen(*node, *release));
+        let mut all = RequestSeries::new();
+        for (second, count) in chosen.flat_map(|it| self.seconds(*it, from)) {
+            *all.entry(second).or_default() += count;
+        }
+        all
+    }
+}
+
+/// Returns the release that answers at a server of the balancer; `None` while one is drained or stops there.
+pub fn responding_release(
+    service: &ServiceReport,
+    ports: Ports,
+    slot: Slot,
+    server: &BackendServer,
+) -> Option<ReleaseId> {
+    let moves = |condition: &ServiceCondition| matches!(condition, ServiceCondition::Moving { .. });
+    if ports.has_second_port() && slot != service.slot {
+        return service.spare.as_ref().filter(|_| server.sends).map(|spare| spare.release);
+    }
+    let shares_socket = ports.side_by_side == Some(SideBySide::Socket);
+    let other_stops =
+        shares_socket && service.spare.as_ref().is_some_and(|it| moves(&it.condition));
+    service.release.filter(|_| !other_stops && (server.sends || !moves(&service.condition)))
+}

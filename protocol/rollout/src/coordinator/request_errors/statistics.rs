@@ -1,0 +1,158 @@
+//! Sequential test of whether requests fail clearly more often than others do. `docs/decisions/0011-error-guard.md` gives the
+//! reasons.
+//!
+//! Each period adds the logarithm of a likelihood ratio to a score: how much better "several times as many failures" explains
+//! it than "as many". The test may be repeated after every period, because by chance alone, a sum that begins at a given
+//! period ever reaches the score s with a probability of at most e^-s (Ville's inequality).
+
+use crate::agent::request_counts::RequestCount;
+
+/// Factors by which a bad release may fail more often. Each has its own score.
+const FACTORS: [f64; 4] = [2.5, 6.0, 20.0, 400.0];
+/// Score from which chance is ruled out: once in 160,000.
+pub(super) const CERTAIN_SCORE: f64 = 12.0;
+/// Score from which a rollout waits for more requests: two failures on the first of eight servers, and none on the others.
+const SUSPECT_SCORE: f64 = 4.0;
+/// Score from which a rollout waits for a short time: three failures on one of two servers.
+const DOUBTFUL_SCORE: f64 = 2.0;
+/// Periods without a failure that can end a suspicion, and the chance of their requests up to which they do.
+const CALM_PERIODS_MIN: usize = 3;
+const CALM_CHANCE_MAX: f64 = 0.01;
+/// Least difference of two shares that matters.
+const EFFECT_MIN: f64 = 0.01;
+
+/// Requests of one period, of a second or more.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RequestPeriod {
+    /// Requests that are judged.
+    pub judged: RequestCount,
+    /// Requests to the other servers.
+    pub others: RequestCount,
+}
+
+/// Standard by which requests are judged.
+#[derive(Clone, Copy, Debug)]
+pub enum ComparisonBaseline {
+    /// The other requests of the same period.
+    Others,
+    /// Requests of an earlier time.
+    Earlier(RequestCount),
+}
+
+/// Result of the test.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Certainty {
+    /// Nothing speaks against the requests.
+    #[default]
+    Alike,
+    /// Some have failed, and may well have done so by chance.
+    Doubtful,
+    /// They fail more often, perhaps by chance or only for a moment.
+    Suspect,
+    /// They fail clearly more often.
+    Worse,
+}
+
+/// Result of the test, with the requests that show it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Assessment {
+    /// Result.
+    pub certainty: Certainty,
+    /// Judged requests since the difference began.
+    pub tried: RequestCount,
+    /// Requests with which they were compared.
+    pub baseline: RequestCount,
+    /// Whether the latest requests show that the failures have stopped.
+    pub has_ended: bool,
+}
+
+impl ComparisonBaseline {
+    /// Returns the highest score of one period. Failures come in clusters, as when one process dies with all its requests. So a
+    /// difference must show in 4 periods, and in 10 if no other servers tell a bad moment from a bad release. If every request
+    /// fails, users pay most for each further period, and 3 are enough.
+    fn score_max(self, period: RequestPeriod) -> f64 {
+        match self {
+            Self::Others if period.judged.served == 0 => CERTAIN_SCORE / 2.99,
+            Self::Others => CERTAIN_SCORE / 3.99,
+            Self::Earlier(_) => CERTAIN_SCORE / 9.99,
+        }
+    }
+
+    fn score(self, RequestPeriod { judged: tried, others }: RequestPeriod, factor: f64) -> f64 {
+        // Among how many trials the judged requests could fail, and the chance of each if they are no worse.
+        let (trials, chance) = match self {
+            Self::Others => {
+                let all = tried + others;
+                (all.failed, tried.total() as f64 / all.total().max(1) as f64)
+            }
+            Self::Earlier(count) => (tried.total(), highest_share(count)),
+        };
+        tried.failed as f64 * factor.ln() - trials as f64 * (chance * (factor - 1.0)).ln_1p()
+    }
+}
+
+/// Returns the highest share of failures that could have given this count: three standard deviations above it.
+fn highest_share(count: RequestCount) -> f64 {
+    let failed = count.failed as f64;
+    ((failed + 3.0 * failed.sqrt() + 5.0) / (count.total() as f64 + 5.0)).min(1.0)
+}
+
+/// Returns whether a difference matters: at least one percentage point, and twice the failures or half the successes.
+pub fn is_material_difference(judged: RequestCount, baseline: RequestCount) -> bool {
+    let usual = baseline.failure_rate();
+    judged.failure_rate() >= usual + usual.min((1.0 - usual) / 2.0).max(EFFECT_MIN)
+}
+
+/// Judges periods, given the oldest first. The difference may have begun in any of them.
+pub fn assess(periods: &[RequestPeriod], baseline: ComparisonBaseline) -> Assessment {
+    let (mut scores, mut sum) = ([(0.0, 0.0); FACTORS.len()], RequestPeriod::default());
+    let mut result = Assessment::default();
+    let first_failure = periods.iter().position(|it| it.judged.failed > 0).unwrap_or(periods.len());
+    let calm = || periods.iter().rev().take_while(|it| it.judged.failed == 0);
+    let calm =
+        calm().nth(CALM_PERIODS_MIN - 1).map_or(0, |_| calm().map(|it| it.judged.served).sum());
+    // Requests that went on failing as often would hardly have left such a gap.
+    let is_over = |judged: RequestCount| {
+        let before = RequestCount::new(judged.served.saturating_sub(calm), judged.failed);
+        calm > 0 && (1.0 - before.failure_rate()).powf(calm as f64) <= CALM_CHANCE_MAX
+    };
+    for period in periods.iter().skip(first_failure).rev() {
+        sum = RequestPeriod {
+            judged: sum.judged + period.judged,
+            others: sum.others + period.others,
+        };
+        for ((whole, capped), factor) in scores.iter_mut().zip(FACTORS) {
+            let score = baseline.score(*period, factor);
+            (*whole, *capped) = (*whole + score, *capped + score.min(baseline.score_max(*period)));
+        }
+        let compared = match baseline {
+            ComparisonBaseline::Others => sum.others,
+            ComparisonBaseline::Earlier(count) => count,
+        };
+        let certainty = match () {
+            () if !is_material_difference(sum.judged, compared) => continue,
+            () if scores.iter().any(|(_, capped)| *capped >= CERTAIN_SCORE) => Certainty::Worse,
+            () if scores.iter().all(|(whole, _)| *whole < DOUBTFUL_SCORE)
+                || is_over(sum.judged) =>
+            {
+                continue;
+            }
+            () if scores.iter().any(|(whole, _)| *whole >= SUSPECT_SCORE) => Certainty::Suspect,
+            () => Certainty::Doubtful,
+        };
+        if certainty > result.certainty {
+            let has_ended = is_over(sum.judged);
+            result = Assessment { certainty, tried: sum.judged, baseline: compared, has_ended };
+        }
+    }
+    result
+}
+
+/// Returns whether [`assess`] would have noticed it if all judged requests had failed.
+pub fn has_enough_requests(periods: &[RequestPeriod], baseline: ComparisonBaseline) -> bool {
+    let fail = |period: &RequestPeriod| RequestPeriod {
+        judged: RequestCount::new(0, period.judged.total()),
+        ..*period
+    };
+    assess(&periods.iter().map(fail).collect::<Vec<_>>(), baseline).certainty == Certainty::Worse
+}

@@ -1,0 +1,78 @@
+//! Ways in which a release fails its users with a status below 500, or with none. Each is usual in small numbers, so it counts only if
+//! it prevails, and was rare before.
+
+use crate::agent::request_counts::RequestCount;
+
+/// Seconds with users after which an instance is warm.
+const WARMUP_SECONDS: u64 = 20;
+
+/// Factor by which the typical answer must have got slower.
+const SLOWDOWN_FACTOR: u64 = 5;
+
+/// Way in which requests go wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Symptom {
+    /// They hang.
+    Unanswered,
+    /// They get a status from 400 to 499, as from a site that has vanished.
+    Refused,
+    /// They get a redirect, as in a loop.
+    Redirected,
+    /// Their answers are far slower.
+    Slow,
+}
+
+impl Symptom {
+    /// All symptoms, the worst first.
+    pub const ALL: [Self; 4] = [Self::Unanswered, Self::Refused, Self::Redirected, Self::Slow];
+
+    /// Returns the same requests, with those that have the symptom as failures.
+    pub fn as_failures(self, count: RequestCount) -> RequestCount {
+        let found = self.count_in(count);
+        let served = if self == Self::Unanswered { count.served } else { count.served - found };
+        RequestCount::new(served, count.failed.saturating_add(found))
+    }
+
+    fn count_in(self, count: RequestCount) -> u64 {
+        match self {
+            Self::Unanswered => count.details.unanswered,
+            Self::Refused => count.refused.min(count.served),
+            Self::Redirected => count.details.redirected.min(count.served),
+            Self::Slow => count.details.slow.min(count.served),
+        }
+    }
+
+    /// Returns the share of the requests that have the symptom.
+    pub fn share(self, count: RequestCount) -> f64 {
+        self.count_in(count) as f64 / self.as_failures(count).total().max(1) as f64
+    }
+
+    /// Whether the symptom prevails among these requests, and was rare among the `baseline` ones.
+    pub fn dominates(self, count: RequestCount, baseline: RequestCount) -> bool {
+        let (share, before) = (self.share(count), self.share(baseline));
+        let time = |it: RequestCount| it.typical_milliseconds().unwrap_or(0);
+        match self {
+            Self::Unanswered => share > 0.25 && before <= share / 4.0,
+            Self::Slow if time(count) < time(baseline).saturating_mul(SLOWDOWN_FACTOR) => false,
+            Self::Slow | Self::Refused | Self::Redirected => share > 0.5 && before <= 0.25,
+        }
+    }
+
+    /// Returns the first seconds of an instance in which the symptom says nothing about its release.
+    pub fn warmup_seconds(self) -> u64 {
+        match self {
+            Self::Unanswered | Self::Slow => WARMUP_SECONDS,
+            Self::Refused | Self::Redirected => 0,
+        }
+    }
+
+    /// Returns words that may follow "counting".
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::Unanswered => "requests that hang",
+            Self::Refused => "answers such as 403 and 404",
+            Self::Redirected => "redirects",
+            Self::Slow => "answers that take over a second",
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Requests of each release over the time of a group's last rollout, however long that takes.
+
+use std::collections::BTreeMap;
+
+use super::history::Second;
+use crate::agent::request_counts::RequestCount;
+use baton_base::id::{ReleaseId, RolloutId};
+
+/// Number of steps in a timeline. When they are used up, each two become one.
+const STEPS_MAX: u64 = 60;
+
+/// Requests in steps of equal length, from the moment at which this leader has learned of a rollout.
+#[derive(Clone, Debug, Default)]
+pub struct RequestTimeline {
+    /// Rollout that the requests belong to.
+    pub rollout: Option<RolloutId>,
+    /// First second.
+    pub began: Second,
+    /// Last second, once the rollout is over.
+    pub ended: Option<Second>,
+    /// Seconds in each step.
+    pub step: u64,
+    /// Requests of each release in each step.
+    pub releases: BTreeMap<ReleaseId, Vec<RequestCount>>,
+    /// Requests among them that were those of visits.
+    visits: BTreeMap<ReleaseId, u64>,
+}
+
+impl RequestTimeline {
+    /// Follows the rollout that is under way.
+    pub fn track_rollout(&mut self, now: Second, rollout: Option<RolloutId>) {
+        if rollout.is_none() {
+            self.ended.get_or_insert(now);
+        } else if rollout != self.rollout {
+            *self = Self { rollout, began: now, step: 2, ..Self::default() };
+        }
+    }
+
+    pub(super) fn add(&mut self, now: Second, release: ReleaseId, count: RequestCount) {
+        if self.rollout.is_none() || self.ended.is_some() {
+            return;
+        }
+        let passed = now.saturating_sub(self.began);
+        while passed / self.step >= STEPS_MAX {
+            self.step *= 2;
+            for steps in self.releases.values_mut() {
+                *steps = steps.chunks(2).map(|pair| pair.iter().copied().sum()).collect();
+            }
+        }
+        let steps = self.releases.entry(release).or_default();
+        steps.resize((passed / self.step) as usize + 1, RequestCount::default());
+        if let Some(last) = steps.last_mut() {
+            *last += count;
+        }
+    }
+
+    /// Takes note that a balancer counts these requests of a visit.
+    pub fn exclude_visit_requests(&mut self, release: ReleaseId, count: u64) {
+        let sum = self.visits.entry(release).or_default();
+        *sum = sum.saturating_add(count);
+    }
+
+    /// Returns all requests of users to a release.
+    pub fn total(&self, release: ReleaseId) -> RequestCount {
+        let all: RequestCount = self.releases.get(&release).into_iter().flatten().copied().sum();
+        RequestCount {
+            served: all
+                .served
+                .saturating_sub(self.visits.get(&release).copied().unwrap_or_default()),
+            ..all
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Choice of the server that runs the workers with `once` (rule Once of `docs/safety.md`).
+
+use crate::agent::report::ServiceCondition;
+use crate::cluster::ClusterState;
+use crate::cluster::command::ClusterCommand;
+use crate::cluster::group::Group;
+use crate::cluster::settings::SettingsCommand;
+use crate::cluster::singleton_lease::LeaseChange;
+use crate::coordinator::health_reports::HealthReports;
+use baton_base::id::{GroupName, NodeId};
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+
+/// Knowledge of the leader about the seat of one group.
+#[derive(Clone, Copy)]
+pub struct SingletonPlanner<'a> {
+    now: Instant,
+    cluster: &'a ClusterState,
+    reports: &'a HealthReports,
+    name: &'a GroupName,
+    group: &'a Group,
+}
+
+/// Whereabouts of the workers with `once`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum Placement {
+    /// A server that answers is to run them.
+    Placed,
+    /// They are on their way to another server.
+    Moving,
+    /// No server is fit to start them.
+    Nowhere,
+    /// Their server does not answer, and may still run them.
+    Stranded,
+}
+
+/// Returns the decisions that the log still lacks.
+pub(super) fn lease_commands(
+    now: Instant,
+    cluster: &ClusterState,
+    reports: &HealthReports,
+) -> Vec<ClusterCommand> {
+    let decide = |group: (&GroupName, &Group)| {
+        let change = SingletonPlanner::new(now, cluster, reports, group).next_change()?;
+        Some(ClusterCommand::Settings(SettingsCommand::Seat((group.0.clone(), change))))
+    };
+    cluster.groups().iter().filter_map(decide).collect()
+}
+
+impl<'a> SingletonPlanner<'a> {
+    /// Looks at a group.
+    pub fn new(
+        now: Instant,
+        cluster: &'a ClusterState,
+        reports: &'a HealthReports,
+        (name, group): (&'a GroupName, &'a Group),
+    ) -> Self {
+        Self { now, cluster, reports, name, group }
+    }
+
+    fn next_change(self) -> Option<LeaseChange> {
+        let Some(seat) = self.group.settings.seat else {
+            return self
+                .cluster
+                .needs_singleton_lease(self.group)
+                .then(|| self.next_holder())?
+                .map(LeaseChange::Give);
+        };
+        let report = self.reports.fresh_report(self.now, self.cluster, seat.node);
+        let is_given_up = report.is_none() && mutant::active(Mutant::OnceAfterSilence);
+        if !seat.is_recalled {
+            let is_due = report.is_some() && self.must_move(seat.node);
+            return (is_due || is_given_up).then_some(LeaseChange::Recall(seat.id));
+        }
+        let has_stopped =
+            report.and_then(|report| report.workers.get(self.name)?.seat) == Some(seat);
+        let is_free = has_stopped && !self.reports.is_duplicated(self.now, seat.node);
+        (is_free || is_given_up).then_some(LeaseChange::Free(seat.id))
+    }
+
+    /// Whether `node` has the seat, and is to give it up. Its maintenance waits for that, so that the workers run during its reboot.
+    pub(super) fn must_hand_over(self, node: NodeId) -> bool {
+        self.group
+            .settings
+            .seat
+            .is_some_and(|seat| seat.node == node && (seat.is_recalled || self.must_move(node)))
+    }
+
+    /// Returns the whereabouts; `None` if the group has no such worker.
+    pub fn placement(self) -> Option<Placement> {
+        self.cluster.needs_singleton_lease(self.group).then(|| match self.group.settings.seat {
+            Some(seat)
+                if self.reports.fresh_report(self.now, self.cluster, seat.node).is_none() =>
+            {
+                Placement::Stranded
+            }
+            Some(seat) if self.must_hand_over(seat.node) => Placement::Moving,
+            Some(seat) if self.is_broken(seat.node) => Placement::Nowhere,
+            Some(_) => Placement::Placed,
+            None if self.next_holder().is_some() => Placement::Moving,
+            None => Placement::Nowhere,
+        })
+    }
+
+    fn must_move(self, node: NodeId) -> bool {
+        !self.cluster.needs_singleton_lease(self.group)
+            || !self.group.members.contains_key(&node)
+            || ((!self.may_stay(node) || self.is_broken(node)) && self.next_holder().is_some())
+    }
+
+    /// Workers start only beside a service that is ready. Under a permit, that is a matter of the rollout.
+    fn is_broken(self, node: NodeId) -> bool {
+        self.group.stable.is_some()
+            && self.cluster.permit_in(self.name, node).is_none()
+            && matches!(
+                self.condition(node),
+                Some(
+                    ServiceCondition::Dead { .. }
+                        | ServiceCondition::SwitchedOff { .. }
+                        | ServiceCondition::Unready { .. }
+                )
+            )
+    }
+
+    fn may_stay(self, node: NodeId) -> bool {
+        let Self { cluster, group, .. } = self;
+        let running = group.members.get(&node).and_then(|member| member.running);
+        (group.counts(node) || group.stable.is_none())
+            && !group.settings.edits.leaving.contains(&node)
+            && cluster.maintenance_of(node).is_none_or(|work| work.is_upgrade())
+            && (group.active().is_some()
+                || running.is_none_or(|release| cluster.has_once_worker(release)))
+    }
+
+    /// On a first deployment, no service is available before its workers have run.
+    fn next_holder(self) -> Option<NodeId> {
+        let is_ready =
+            |condition: &ServiceCondition| condition.is_available() || self.group.stable.is_none();
+        self.group.members.keys().copied().find(|node| {
+            self.may_stay(*node)
+                && self.condition(*node).is_some_and(is_ready)
+                && !self.reports.is_duplicated(self.now, *node)
+        })
+    }
+
+    fn condition(self, node: NodeId) -> Option<&'a ServiceCondition> {
+        self.reports
+            .service(self.now, self.cluster, self.name, node)
+            .map(|service| &service.condition)
+    }
+}

@@ -1,0 +1,47 @@
+//! Connections that the drains of each group's last rollout have left open.
+//!
+//! A holder reports their number only until its new process is ready, which may be sooner than anybody asks. So the leader
+//! remembers it for the output of the rollout. No decision depends on it, and a new leader knows only later drains.
+
+use std::collections::BTreeMap;
+
+use crate::agent::report::HealthReport;
+use crate::cluster::ClusterState;
+use crate::cluster::permit::{Permit, RolloutStep};
+use baton_base::id::{GroupName, NodeId, RolloutId};
+
+/// Number of connections that each server's last drain has left open.
+#[derive(Debug, Default)]
+pub struct UndrainedConnections(BTreeMap<GroupName, (RolloutId, BTreeMap<NodeId, u32>)>);
+
+impl UndrainedConnections {
+    /// Records the number in the report of a node that holds a permit for a rollout.
+    pub(super) fn record(&mut self, cluster: &ClusterState, node: NodeId, report: &HealthReport) {
+        for step in cluster.permits_of(node).filter_map(Permit::step) {
+            self.record_step(cluster, node, step, report);
+        }
+    }
+
+    fn record_step(
+        &mut self,
+        cluster: &ClusterState,
+        node: NodeId,
+        step: &RolloutStep,
+        report: &HealthReport,
+    ) {
+        let count = report.services.get(&step.group).and_then(|it| it.condition.left_open());
+        let rollout = cluster.groups().get(&step.group).and_then(|group| group.last_rollout());
+        let (Some(count), Some(rollout)) = (count, rollout) else { return };
+        let (known, counts) = self.0.entry(step.group.clone()).or_default();
+        if core::mem::replace(known, rollout) != rollout {
+            counts.clear();
+        }
+        counts.insert(node, count);
+    }
+
+    /// Returns the number of connections that the drain of `node` in a rollout has left open, unless it is 0.
+    pub fn count(&self, group: &GroupName, rollout: RolloutId, node: NodeId) -> Option<u32> {
+        let (_, counts) = self.0.get(group).filter(|(known, _)| *known == rollout)?;
+        counts.get(&node).copied()
+    }
+}

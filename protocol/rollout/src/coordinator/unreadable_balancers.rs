@@ -1,0 +1,216 @@
+//! Balancers that the leader cannot read (rule Dead balancer of `docs/safety.md`).
+//!
+//! Such a balancer may still send, so a forward rollout waits for it. A rollback does not, because its users may suffer meanwhile.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use super::health_reports::HealthReports;
+use crate::agent::balancer::{BalancerStatus, InstanceTraffic, TrafficUpdate};
+use crate::cluster::ClusterState;
+use crate::cluster::group::Group;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{GroupName, NodeId};
+use baton_base::level::Level;
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+
+/// Time without a reading after which a rollback goes on without a balancer. A restart of its node takes less.
+const UNREADABLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl HealthReports {
+    /// Returns the watchers of shared balancers without a fresh reading.
+    pub fn unreadable_watchers(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        (name, group): (&GroupName, &Group),
+    ) -> BTreeSet<NodeId> {
+        group
+            .shared_watchers()
+            .filter(|watcher| self.server_list(now, cluster, name, *watcher).is_none())
+            .collect_set()
+    }
+
+    /// Whether a balancer may have a former port, and its reading is probably on its way, as after an election.
+    pub(super) fn awaits_ports(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+    ) -> bool {
+        let is_due =
+            |node| self.last_read(node, name).is_some_and(|at| now.since(at) < UNREADABLE_TIMEOUT);
+        cluster.groups().get(name).is_some_and(|group| {
+            !group.settings.edits.former_ports.is_empty()
+                && self.unreadable_watchers(now, cluster, (name, group)).into_iter().any(is_due)
+        })
+    }
+
+    /// Says why the own nginx of a living server cannot be read. That makes this server unavailable, and holds up no other.
+    pub fn local_nginx_problem(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Option<String> {
+        let group = cluster.groups().get(name)?;
+        let external = group
+            .external_balancer()
+            .filter(|_| self.server_list(now, cluster, name, node).is_none())?;
+        self.fresh_report(now, cluster, node)?;
+        Some(match group.watchers.contains(&node) {
+            true => self.describe_unreadable(now, cluster, name, node),
+            false => format!(
+                "{} has no nginx for {name} yet. To set it up: baton group create {name} --behind {}",
+                cluster.node_name(node),
+                external.to_flag_value()
+            ),
+        })
+    }
+
+    /// Returns the watchers without which the rollout under way goes on.
+    pub fn ignored_watchers(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+    ) -> BTreeSet<NodeId> {
+        let is_exempt = |group: &&Group| {
+            cluster.level() >= Level::FIFTH
+                && !group.watchers.is_empty()
+                && (group.is_rolling_back() || mutant::active(Mutant::SilentBalancerPassed))
+                && !mutant::active(Mutant::RollbackWaitsForBalancer)
+        };
+        let Some(group) = cluster.groups().get(name).filter(is_exempt) else {
+            return BTreeSet::new();
+        };
+        let mut unread = self.unreadable_watchers(now, cluster, (name, group));
+        unread.extend(
+            group.watchers.iter().filter(|watcher| {
+                self.local_nginx_problem(now, cluster, name, **watcher).is_some()
+            }),
+        );
+        unread.retain(|node| {
+            self.last_read(*node, name).is_some_and(|at| now.since(at) >= UNREADABLE_TIMEOUT)
+        });
+        unread
+    }
+
+    /// Returns the traffic to `node` from the balancers that count now; `None` if there are none.
+    pub(super) fn effective_traffic(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Option<TrafficUpdate> {
+        self.traffic_without(now, cluster, (name, node), &self.ignored_watchers(now, cluster, name))
+    }
+
+    /// Returns the traffic as `node` is to hear it. A balancer that is passed over may still send, so each drain takes its blind wait.
+    pub(super) fn traffic_to_report(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        node: NodeId,
+    ) -> Option<TrafficUpdate> {
+        let ignored = self.ignored_watchers(now, cluster, name);
+        let update = self.traffic_without(now, cluster, (name, node), &ignored);
+        if !cluster.groups().get(name)?.watchers_of(node).any(|it| ignored.contains(&it)) {
+            return update;
+        }
+        let doubt = |traffic| {
+            if matches!(traffic, InstanceTraffic::Nowhere { .. }) {
+                InstanceTraffic::Unknown
+            } else {
+                traffic
+            }
+        };
+        let all_unreadable = TrafficUpdate {
+            traffic: [InstanceTraffic::Unread(()); 2],
+            round: self.round(),
+            agent: Default::default(),
+        };
+        Some(update.map_or(all_unreadable, |known| TrafficUpdate {
+            traffic: known.traffic.map(doubt),
+            ..known
+        }))
+    }
+
+    /// Whether users get to a ready service on `node` through each balancer that can be read. This is for people: a permit needs more.
+    pub fn is_in_use(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        (name, group): (&GroupName, &Group),
+        node: NodeId,
+    ) -> bool {
+        let is_ready =
+            || self.service(now, cluster, name, node).is_some_and(|it| it.condition.is_available());
+        let through_others = || {
+            self.traffic_without(
+                now,
+                cluster,
+                (name, node),
+                &self.unreadable_watchers(now, cluster, (name, group)),
+            )
+        };
+        self.is_available(now, cluster, name, node)
+            || is_ready()
+                && through_others().is_some_and(|update| {
+                    update.for_slot(self.active_slot(name, node)) == InstanceTraffic::Everywhere
+                })
+    }
+
+    /// Describes the first problem in reading the balancers of `group`.
+    pub fn read_problem(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        group: &Group,
+    ) -> Option<String> {
+        let node = *self.unreadable_watchers(now, cluster, (name, group)).first()?;
+        Some(self.describe_unreadable(now, cluster, name, node))
+    }
+
+    /// Like [`Self::read_problem`], for the balancers that hold up the rollout under way.
+    pub(super) fn blocking_balancer(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        (name, group): (&GroupName, &Group),
+    ) -> Option<String> {
+        let blocking = &self.unreadable_watchers(now, cluster, (name, group))
+            - &self.ignored_watchers(now, cluster, name);
+        Some(self.describe_unreadable(now, cluster, name, *blocking.first()?))
+    }
+
+    /// Says why the leader has no reading from `node`, and what helps.
+    pub fn describe_unreadable(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        node: NodeId,
+    ) -> String {
+        let node_name = cluster.node_name(node);
+        let Some(report) = self.fresh_report(now, cluster, node) else {
+            let remedy = match cluster.level() >= Level::FIFTH {
+                true => format!("if its balancer is off, too: baton server off {node_name}"),
+                false => format!("take it out for good: baton server remove {node_name}"),
+            };
+            return format!(
+                "{node_name}, which watches the balancer of {name}, is silent: bring it back, or {remedy}"
+            );
+        };
+        let cause = match report.balancers.get(name).map(|reading| &reading.status) {
+            Some(BalancerStatus::Unreadable { reason }) => reason,
+            _ => "it has no recent reading",
+        };
+        format!("{node_name} cannot read its balancer for {name}: {cause}")
+    }
+}

@@ -1,0 +1,268 @@
+//! Evidence about what the users get: requests that the balancers count, and probes that fail.
+
+use serde::{Deserialize, Serialize};
+
+use super::health_reports::HealthReports;
+use super::outage::{Outage, passes_probe};
+use super::request_errors::history::{CounterId, RequestHistory, second};
+use super::traffic::server_name;
+use crate::agent::balancer::{BackendServer, BalancerStatus, InstanceTraffic};
+use crate::agent::config_warning::{BalancerConfigWarning, ConfigImpact};
+use crate::agent::report::{ServiceCondition, ServiceReport};
+use crate::cluster::ClusterState;
+use crate::cluster::group::{Group, MemberState, Ports};
+use crate::cluster::rollout::Rollout;
+use crate::cluster::rollout::RolloutPhase;
+use baton_base::id::{GroupName, NodeId};
+use baton_base::mutant::{self, Mutant};
+use baton_base::time::Instant;
+
+/// Reason why baton must not say that all is well with a group (rule All is well of `docs/safety.md`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum Trouble {
+    /// Requests or probes fail, or the service crashes.
+    Alarm,
+    /// A server without a permit is not known to serve.
+    Unavailable,
+    /// The rollout is paused.
+    Paused,
+    /// Servers go to a release that the group has had before.
+    GoingBack,
+}
+
+impl HealthReports {
+    /// Returns why the users of a group may not be served; `None` if the leader sees no such reason.
+    pub fn trouble(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        (name, group): (&GroupName, &Group),
+    ) -> Option<Trouble> {
+        let troubles = [
+            (!group.health.alarms.is_empty(), Trouble::Alarm),
+            (
+                !self
+                    .unavailable(now, cluster, name, group)
+                    .is_subset(&cluster.disrupted(name, group)),
+                Trouble::Unavailable,
+            ),
+            (
+                group
+                    .active()
+                    .is_some_and(|rollout| matches!(rollout.phase, RolloutPhase::Paused { .. })),
+                Trouble::Paused,
+            ),
+            (group.is_rolling_back(), Trouble::GoingBack),
+        ];
+        troubles.into_iter().find_map(|(applies, trouble)| applies.then_some(trouble))
+    }
+
+    /// Returns the recent requests of a group, if a balancer counts them.
+    pub fn requests(&self, name: &GroupName) -> Option<&RequestHistory> {
+        self.requests.get(name).filter(|it| it.is_counted())
+    }
+
+    /// Returns the failed probes of a group.
+    pub fn outage(&self, name: &GroupName) -> Option<&Outage> {
+        self.outages.get(name)
+    }
+
+    /// Whether a repair of the service takes nothing away that works: it serves nobody, or is kept in despite its probe.
+    /// The last server still has all users, so it goes only for a rollback, with consent, or if its group has no other.
+    pub fn is_repairable(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        node: NodeId,
+    ) -> bool {
+        let may_lose_last = cluster.groups().get(name).is_some_and(|group| {
+            cluster.uses_rollback_rule(group)
+                || group.has_downtime_consent(cluster.level())
+                || group.counted().count() == 1
+        });
+        self.serves_nobody(now, cluster, name, node)
+            || self.outage(name).is_some_and(|outage| {
+                outage.keeps_in_balancer(node) && (outage.is_shared || may_lose_last)
+            })
+    }
+
+    /// Whether a server passes its probe and is not held out of the balancers. For a silent server, the balancers tell.
+    pub(super) fn is_serving(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        node: NodeId,
+    ) -> bool {
+        let update = self.traffic(now, cluster, name, node);
+        match self.service(now, cluster, name, node) {
+            Some(service) => {
+                passes_probe(service) && !update.is_some_and(|update| update.is_cut_off())
+            }
+            None => update.is_some_and(|update| {
+                update.traffic.iter().any(|slot| {
+                    matches!(slot, InstanceTraffic::Everywhere | InstanceTraffic::Somewhere)
+                })
+            }),
+        }
+    }
+
+    /// Whether a rollout is restarting the service, and nothing has failed so far.
+    pub(super) fn is_restarting(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        name: &GroupName,
+        node: NodeId,
+    ) -> bool {
+        let step = cluster.permit_in(name, node).and_then(|permit| permit.step());
+        let condition = self.service(now, cluster, name, node).map(|service| &service.condition);
+        step.is_some_and(|step| step.failure.is_none())
+            && matches!(condition, Some(ServiceCondition::Moving { .. }))
+    }
+
+    /// Whether a balancer of the group asks the service itself, so that baton cannot keep a failing server in it.
+    pub fn has_http_check(&self, now: Instant, cluster: &ClusterState, name: &GroupName) -> bool {
+        self.server_lists(now, cluster, name)
+            .any(|(_, servers)| servers.values().any(|it| it.has_http_check))
+    }
+
+    /// Returns the remarks that matter to a group, each with the node beside whose balancer the line is.
+    pub fn config_warnings<'a>(
+        &'a self,
+        now: Instant,
+        cluster: &'a ClusterState,
+        (name, group): (&'a GroupName, &'a Group),
+    ) -> impl Iterator<Item = (NodeId, &'a BalancerConfigWarning)> {
+        group.watchers.iter().flat_map(move |watcher| {
+            let all = self.fresh_report(now, cluster, *watcher).and_then(|it| it.remarks.get(name));
+            all.into_iter().flatten().filter(|it| it.concerns(group)).map(|it| (*watcher, it))
+        })
+    }
+
+    /// Names a line because of which requests to a group are not counted.
+    pub fn uncounted_reason(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        group: (&GroupName, &Group),
+    ) -> Option<String> {
+        let hides = |candidate: &BalancerConfigWarning| {
+            matches!(candidate.effect, ConfigImpact::Unused | ConfigImpact::Uncounted)
+        };
+        let (watcher, warning) =
+            self.config_warnings(now, cluster, group).find(|(_, it)| hides(it))?;
+        Some(format!("on {}, {}", cluster.node_name(watcher), warning.problem))
+    }
+
+    /// Returns the members that get users with another release than the group's last rollout has ended on.
+    pub fn stale_members(
+        &self,
+        now: Instant,
+        cluster: &ClusterState,
+        (name, group): (&GroupName, &Group),
+    ) -> Vec<NodeId> {
+        let has_ended = group.is_settled();
+        let is_stale = |node: &NodeId| {
+            self.service(now, cluster, name, *node).is_some_and(|it| it.release != group.stable)
+                && self.is_available(now, cluster, name, *node)
+        };
+        let installed = group
+            .members
+            .iter()
+            .filter(|(_, member)| has_ended && member.standing != MemberState::New);
+        installed.map(|(node, _)| *node).filter(is_stale).collect()
+    }
+
+    /// Returns the group's servers in the balancer of `watcher`, each with the fresh report of its service.
+    pub fn balancer_entries<'a>(
+        &'a self,
+        now: Instant,
+        cluster: &'a ClusterState,
+        (name, group): (&'a GroupName, &'a Group),
+        watcher: NodeId,
+    ) -> impl Iterator<Item = (CounterId, &'a BackendServer, Option<(&'a ServiceReport, Ports)>)>
+    {
+        let reading =
+            self.fresh_report(now, cluster, watcher).and_then(|it| it.balancers.get(name));
+        let slots = group
+            .members
+            .iter()
+            .filter(move |(node, _)| group.external_balancer().is_none() || **node == watcher)
+            .flat_map(|(node, member)| {
+                member.ports.balanced_slots().map(|slot| (*node, member.ports, slot))
+            });
+        slots.filter_map(move |(node, ports, slot)| {
+            let BalancerStatus::Seen(servers) = &reading?.status else { return None };
+            let server = servers.get(&server_name(cluster, name, node, slot)?)?;
+            let service = self.service(now, cluster, name, node).map(|it| (it, ports));
+            Some((CounterId { watcher, node, slot }, server, service))
+        })
+    }
+
+    /// Counts the requests in the last report of `watcher`.
+    pub(super) fn count_requests(&mut self, now: Instant, cluster: &ClusterState, watcher: NodeId) {
+        for (name, group) in
+            cluster.groups().iter().filter(|(_, it)| it.watchers.contains(&watcher))
+        {
+            let mut history = self.requests.remove(name).unwrap_or_default();
+            history.timeline.track_rollout(second(now), group.active().map(|it| it.id));
+            // Requests with replaced settings say nothing about the present ones.
+            if let Some(done) = group.rollouts.last().filter(|it| it.phase == RolloutPhase::Done) {
+                history.replace_release(done.release, done.error_guard_id());
+            }
+            for (id, server, service) in self.balancer_entries(now, cluster, (name, group), watcher)
+            {
+                let updated = service
+                    .zip(group.unsettled_rollout())
+                    .and_then(|((it, _), rollout)| with_settings_as_release(it, rollout));
+                let service = service.map(|(it, ports)| (updated.as_ref().unwrap_or(it), ports));
+                history.record_sample(second(now), id, server, service, |counted| {
+                    let active = group
+                        .unsettled_rollout()
+                        .filter(|rollout| rollout.error_guard_id() == counted);
+                    Some(
+                        cluster
+                            .intended_responses(active.map_or(counted, |rollout| rollout.release)),
+                    )
+                });
+            }
+            self.requests.insert(name.clone(), history);
+        }
+    }
+
+    pub(super) fn prune_requests(&mut self, now: Instant, cluster: &ClusterState) {
+        self.requests
+            .retain(|name, _| cluster.groups().get(name).is_some_and(|it| !it.watchers.is_empty()));
+        self.requests.values_mut().for_each(|history| history.prune(second(now)));
+    }
+
+    pub(super) fn update_outages(&mut self, now: Instant, cluster: &ClusterState) {
+        let mut before = core::mem::take(&mut self.outages);
+        for (name, group) in cluster.groups() {
+            let mut outage = before.remove(name).unwrap_or_else(|| Outage::from_log(group));
+            let reports = self.fresh_reports(now, cluster, group.counted());
+            let services: Vec<_> =
+                reports.filter_map(|(node, it)| Some((node, it?.services.get(name)?))).collect();
+            outage.update(now, group, &services, self.has_waited_for_reports(now));
+            outage.is_last_resort = !outage.running.is_empty()
+                && self.has_waited_for_reports(now)
+                && !group.members.keys().any(|node| self.is_serving(now, cluster, name, *node))
+                && !mutant::active(Mutant::LastServerLeaves);
+            self.outages.insert(name.clone(), outage);
+        }
+    }
+}
+
+/// Returns the report of a service that has the new settings of a rollout, as if these were another release.
+pub fn with_settings_as_release(
+    service: &ServiceReport,
+    rollout: &Rollout,
+) -> Option<ServiceReport> {
+    let is_updated =
+        rollout.is_settings_only() && rollout.settings.as_ref()?.to == service.settings.revision;
+    is_updated.then(|| ServiceReport { release: Some(rollout.error_guard_id()), ..service.clone() })
+}

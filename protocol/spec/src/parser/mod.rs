@@ -1,0 +1,547 @@
+//! Parser for `baton.toml`, the service definition.
+//!
+//! * `check`, `addresses`: what a definition must satisfy; `error`: why one is refused; `variables`: the values of each node
+//! * `build`: the section of that name; `values`: what people write in more than one way
+
+mod addresses;
+mod build;
+mod check;
+mod error;
+#[cfg(test)]
+mod tests;
+mod values;
+mod variables;
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::container::ContainerSpec;
+use super::http_probe::HttpProbeOptions;
+use super::job::{JobSpec, JobSummary};
+use super::runtime::{self, RuntimeSpec};
+use super::service::{
+    DRAIN_TIMEOUT, DrainSpec, OnTimeout, ProcessSpec, Readiness, ReadinessProbe, ServiceSpec,
+};
+use super::site::SiteRules;
+use super::task::{TaskSpec, TaskSummary, TaskTime};
+use super::{duration, keys, template};
+use crate::intended::IntendedResponses;
+use baton_base::collect::CollectTree as _;
+use baton_base::id::{IdError, ServiceName, WorkerName};
+use baton_base::limits::SERVICE_FILE_BYTES_MAX;
+use baton_base::path::SafePath;
+
+pub use addresses::http_port;
+use addresses::{check_host_port, check_ip_port, check_port};
+use build::RawBuild;
+pub use build::{BuildRecipe, BuildSpec, ImageRecipe, InstallStep};
+pub use error::SpecError;
+use values::{RawSignal, parse_signal, with_loopback_host};
+use variables::map_strings;
+pub use variables::{fill, variables};
+
+/// Example of a `baton.toml` that explains every key.
+pub const EXAMPLE: &str = include_str!("../example.toml");
+
+/// Smallest `baton.toml` that can run a service.
+pub const MINIMAL_FILE: &str = "\
+service = \"shop\"
+[run]
+command = [\"./server\", \"--port\", \"8080\"]
+[ready]
+http = \"http://127.0.0.1:8080/ready\"
+";
+
+/// Longest duration in a service definition: longer than anyone waits, and no timer overflows.
+const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// Content of a `baton.toml`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServiceFile {
+    /// Service of the release. A command-line flag may name it instead.
+    pub service: Option<ServiceName>,
+    /// Service definition; `None` if the file has none of its sections.
+    pub spec: Option<ServiceSpec>,
+    /// Build of the files. Only a command that fetches a repository uses it.
+    pub build: Option<BuildSpec>,
+    /// Patterns, as in `.gitignore`, of the paths that stay out of the release.
+    pub exclude: Vec<String>,
+    /// Runtimes of the build, and packages of the servers.
+    pub runtime: RuntimeSpec,
+}
+
+impl ServiceFile {
+    /// Returns whether a build puts runtimes into the release. A web server would publish those among files.
+    pub fn ships_runtime(&self) -> bool {
+        self.runtime.is_shipped() && self.spec.as_ref().is_some_and(|it| !it.is_files)
+    }
+}
+
+#[derive(Deserialize)]
+struct RawFile {
+    service: Option<String>,
+    #[serde(default)]
+    assets: Vec<String>,
+    #[serde(default)]
+    exclude: Vec<String>,
+    #[serde(default)]
+    writable: Vec<String>,
+    run: Option<RawRun>,
+    files: Option<RawFiles>,
+    ready: Option<RawReady>,
+    drain: Option<RawDrain>,
+    #[serde(default)]
+    task: Vec<RawTask>,
+    #[serde(default)]
+    job: Vec<RawJob>,
+    #[serde(default)]
+    worker: Vec<RawWorker>,
+    container: Option<ContainerSpec>,
+    build: Option<RawBuild>,
+    #[serde(default)]
+    runtime: toml::Table,
+}
+
+#[derive(Deserialize)]
+struct RawFiles {
+    #[serde(default, deserialize_with = "values::variables")]
+    env: BTreeMap<String, String>,
+    root: Option<String>,
+    #[serde(default, deserialize_with = "values::paths")]
+    closed: Vec<String>,
+    fallback: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct RawWorker {
+    name: WorkerName,
+    #[serde(default)]
+    once: bool,
+    #[serde(flatten)]
+    run: RawRun,
+}
+
+#[derive(Deserialize)]
+struct RawRun {
+    #[serde(default, deserialize_with = "values::command")]
+    command: Vec<String>,
+    #[serde(default, deserialize_with = "values::variables")]
+    env: BTreeMap<String, String>,
+    stop_signal: Option<RawSignal>,
+    stop_timeout: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "invalid type: write a number, or a list such as [200, 302]")]
+enum RawStatus {
+    One(u16),
+    Several(Vec<u16>),
+}
+
+#[derive(Deserialize)]
+struct RawReady {
+    http: Option<String>,
+    host: Option<String>,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    status: Option<RawStatus>,
+    socket: Option<String>,
+    #[serde(default, deserialize_with = "values::address")]
+    tcp: Option<String>,
+    #[serde(default, deserialize_with = "values::address")]
+    grpc: Option<String>,
+    #[serde(default, deserialize_with = "values::command")]
+    command: Option<Vec<String>>,
+    interval: Option<String>,
+    timeout: Option<String>,
+    deadline: Option<String>,
+    #[serde(default, deserialize_with = "values::pages")]
+    pages: Option<Vec<String>>,
+    #[serde(default, deserialize_with = "values::intended")]
+    intended: IntendedResponses,
+}
+
+#[derive(Default, Deserialize)]
+struct RawDrain {
+    #[serde(default, deserialize_with = "values::address")]
+    listen: Option<String>,
+    timeout: Option<String>,
+    balancer_delay: Option<String>,
+    return_delay: Option<String>,
+    #[serde(default, deserialize_with = "values::case_insensitive")]
+    on_timeout: OnTimeout,
+}
+
+#[derive(Deserialize)]
+struct RawTask {
+    name: String,
+    #[serde(deserialize_with = "values::command")]
+    command: Vec<String>,
+    #[serde(default, deserialize_with = "values::optional_case_insensitive")]
+    when: Option<TaskTime>,
+    #[serde(default)]
+    each_server: bool,
+    timeout: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct RawJob {
+    name: String,
+    schedule: String,
+    #[serde(deserialize_with = "values::command")]
+    command: Vec<String>,
+    timeout: Option<String>,
+}
+
+/// Time that a task or a run of a job may take by default.
+const TASK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+
+/// Time that files may take to get ready by default. Nothing has to start, and without a balancer users get their errors meanwhile.
+const FILES_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Variable that holds the service's port. Balancers are configured with it as well.
+const PORT_VARIABLE: &str = "port";
+
+/// Sections of the file and their keys. The first one is the top level.
+const SECTIONS: [(&str, &[&str]); 11] = [
+    (
+        "",
+        &[
+            "service",
+            "assets",
+            "exclude",
+            "writable",
+            "run",
+            "files",
+            "ready",
+            "drain",
+            "task",
+            "job",
+            "build",
+            "runtime",
+            "worker",
+            "container",
+        ],
+    ),
+    ("run", &["command", "env", "stop_signal", "stop_timeout"]),
+    ("files", &["root", "closed", "fallback", "env"]),
+    (
+        "ready",
+        &[
+            "http", "tcp", "grpc", "command", "host", "headers", "status", "socket", "interval",
+            "timeout", "deadline", "pages", "intended",
+        ],
+    ),
+    ("drain", &["listen", "timeout", "on_timeout", "balancer_delay", "return_delay"]),
+    ("task", &["name", "command", "when", "each_server", "timeout"]),
+    ("job", &["name", "schedule", "command", "timeout"]),
+    (
+        "build",
+        &[
+            "install",
+            "install_from",
+            "command",
+            "output",
+            "packages",
+            "root",
+            "dockerfile",
+            "context",
+            "target",
+            "args",
+            "timeout",
+        ],
+    ),
+    ("runtime", &runtime::KEYS),
+    ("worker", &["name", "command", "once", "env", "stop_signal", "stop_timeout"]),
+    (
+        "container",
+        &["port", "entrypoint", "bypass_entrypoint", "user", "memory", "cpus", "arguments"],
+    ),
+];
+
+/// Keys of a container that only a server's configuration may have.
+const SERVER_KEYS: [&str; 4] = ["engine", "network", "ports", "volumes"];
+
+/// Parses a `baton.toml`.
+///
+/// # Errors
+/// See [`SpecError`]; each error names the key that caused it.
+pub fn parse(text: &str) -> Result<ServiceFile, SpecError> {
+    if text.len() > SERVICE_FILE_BYTES_MAX {
+        return Err(SpecError::TooLarge(text.len()));
+    }
+    let malformed = |error: toml::de::Error| SpecError::Toml(error.to_string());
+    check_keys(&text.parse().map_err(malformed)?)?;
+    values::check_numbers(text)?;
+    let mut raw: RawFile = toml::from_str(text).map_err(malformed)?;
+    let service =
+        raw.service.take().map(|name| name.parse().map_err(SpecError::Service)).transpose()?;
+    let runtime = RuntimeSpec::from_table(core::mem::take(&mut raw.runtime))?;
+    if raw.container.is_some() && !runtime.tools.is_empty() {
+        return Err(SpecError::Runtime(
+            "an image has its own: name the version in the Dockerfile".to_owned(),
+        ));
+    }
+    // Only a build can put a runtime into the release.
+    let has_runtime = runtime.is_shipped() && raw.files.is_none();
+    let build = raw.build.take().or_else(|| has_runtime.then(RawBuild::default));
+    let build =
+        build.map(|section| section.validate(raw.container.is_some(), has_runtime)).transpose()?;
+    let exclude = core::mem::take(&mut raw.exclude);
+    let spec = raw.has_service().then(|| parse_spec(raw)).transpose()?;
+    Ok(ServiceFile { service, spec, build, exclude, runtime })
+}
+
+impl RawFile {
+    fn has_service(&self) -> bool {
+        let sections = [
+            self.run.is_some(),
+            self.files.is_some(),
+            self.ready.is_some(),
+            self.drain.is_some(),
+            self.container.is_some(),
+        ];
+        let lists = [
+            self.task.len(),
+            self.job.len(),
+            self.worker.len(),
+            self.assets.len(),
+            self.writable.len(),
+        ];
+        sections.contains(&true) || lists != [0; 5]
+    }
+}
+
+fn check_keys(file: &toml::Table) -> Result<(), SpecError> {
+    let is_given = |key: &&str| file.get("container").is_some_and(|it| it.get(key).is_some());
+    if let Some(key) = SERVER_KEYS.into_iter().find(is_given) {
+        return Err(SpecError::ServerKey(key));
+    }
+    for (section, known) in SECTIONS {
+        let tables = match file.get(section) {
+            _ if section.is_empty() => vec![file],
+            Some(toml::Value::Table(table)) => vec![table],
+            Some(toml::Value::Array(all)) => all.iter().filter_map(toml::Value::as_table).collect(),
+            _ => Vec::new(),
+        };
+        tables.into_iter().try_for_each(|table| keys::check(table, section, known))?;
+    }
+    Ok(())
+}
+
+fn parse_tasks(raw: Vec<RawTask>) -> Result<Vec<TaskSpec>, SpecError> {
+    let mut tasks: Vec<TaskSpec> = Vec::new();
+    for RawTask { name, command, when, each_server, timeout } in raw {
+        let refused = |problem: String| SpecError::Task { name: name.clone(), problem };
+        let title = TaskSummary {
+            name: name.parse().map_err(|error: IdError| refused(error.to_string()))?,
+            when: when.unwrap_or(TaskTime::Before),
+            each_server,
+        };
+        if tasks.iter().any(|earlier| earlier.title.name == title.name) {
+            return Err(refused("another task has this name".to_owned()));
+        }
+        if command.first().is_none_or(String::is_empty) {
+            return Err(refused("command: name a program, such as [\"bin/migrate\"]".to_owned()));
+        }
+        let timeout = parse_nonzero_duration("task.timeout", timeout, TASK_TIMEOUT)?;
+        tasks.push(TaskSpec { title, command, timeout });
+    }
+    Ok(tasks)
+}
+
+fn parse_jobs(raw: Vec<RawJob>) -> Result<Vec<JobSpec>, SpecError> {
+    let parse_job = |RawJob { name, schedule, command, timeout }| {
+        let refused = |problem: String| SpecError::Job { name: name.clone(), problem };
+        let title = JobSummary {
+            name: name.parse().map_err(|error: IdError| refused(error.to_string()))?,
+            schedule: schedule.parse().map_err(|error| refused(format!("schedule: {error}")))?,
+            timeout: parse_nonzero_duration("job.timeout", timeout, TASK_TIMEOUT)?,
+        };
+        Ok(JobSpec { title, command })
+    };
+    raw.into_iter().map(parse_job).collect()
+}
+
+/// Parses the path of a directory, which people also write as `./dist/`. The error is the text.
+fn parse_directory(text: String) -> Result<SafePath, String> {
+    let inside = text.strip_prefix("./").unwrap_or(&text).trim_end_matches('/');
+    inside.parse().map_err(|_| text)
+}
+
+fn parse_workers(
+    raw: Vec<RawWorker>,
+    main: &ProcessSpec,
+) -> Result<BTreeMap<WorkerName, ProcessSpec>, SpecError> {
+    let mut workers = BTreeMap::new();
+    for RawWorker { name, run, .. } in raw {
+        let mut run = parse_run(run)?;
+        run.env = main.env.clone().into_iter().chain(run.env).collect_map();
+        if run.command.first().is_none_or(String::is_empty)
+            || workers.insert(name.clone(), run).is_some()
+        {
+            return Err(SpecError::Worker(name));
+        }
+    }
+    Ok(workers)
+}
+
+fn parse_spec(raw: RawFile) -> Result<ServiceSpec, SpecError> {
+    let tasks = parse_tasks(raw.task)?;
+    let is_files = raw.files.is_some();
+    let mut defaults = Readiness::with_probe(ReadinessProbe::Nothing(()));
+    if is_files {
+        defaults.deadline = FILES_DEADLINE;
+    }
+    let ready = match raw.ready {
+        Some(ready) => parse_ready(ready, &defaults)?,
+        None if is_files => defaults,
+        None => return Err(SpecError::NoSection("ready")),
+    };
+    let lacks_command = |run: &RawRun| run.command.first().is_none_or(String::is_empty);
+    if raw.container.is_none() && raw.run.as_ref().is_some_and(lacks_command) {
+        return Err(SpecError::NoCommand);
+    }
+    let mut run = raw.run.map_or(Ok(ProcessSpec::for_custom_unit()), parse_run)?;
+    let site = raw.files.as_ref().map(|files| {
+        SiteRules::from_raw(files.root.as_deref(), &files.closed, files.fallback.as_deref())
+    });
+    run.env.extend(raw.files.into_iter().flat_map(|files| files.env));
+    let assets =
+        raw.assets.into_iter().map(|text| parse_directory(text).map_err(SpecError::Assets));
+    let outside = |path| SpecError::Writable {
+        path,
+        problem: "is not a directory inside the release, such as .next/cache",
+    };
+    let writable = raw.writable.into_iter().map(|text| parse_directory(text).map_err(outside));
+    let mut spec = ServiceSpec {
+        once: raw
+            .worker
+            .iter()
+            .filter(|worker| worker.once)
+            .map(|worker| worker.name.clone())
+            .collect(),
+        has_workers_beside_files: is_files && !raw.worker.is_empty(),
+        writable: writable.collect::<Result<_, _>>()?,
+        workers: parse_workers(raw.worker, &run)?,
+        run,
+        ready,
+        drain: parse_drain(raw.drain.unwrap_or_default())?,
+        tasks,
+        assets: assets.collect::<Result<_, _>>()?,
+        container: raw.container,
+        is_files,
+        has_runtime: false,
+        site: site.unwrap_or_default(),
+        jobs: parse_jobs(raw.job)?,
+    };
+    // Nodes have the same default. It stays in the manifest, so that the same files give the same release as ever.
+    if spec.drain.listen.is_none() && !is_files && variables(&spec).contains(PORT_VARIABLE) {
+        spec.drain.listen = Some(format!("0.0.0.0:${{{PORT_VARIABLE}}}"));
+    }
+    // The values do not matter here: this only finds malformed variables, which no value could fill.
+    map_strings(&spec, |text| template::fill(text, |_| Some(String::new())))?;
+    spec.check()?;
+    Ok(spec)
+}
+
+fn parse_run(raw: RawRun) -> Result<ProcessSpec, SpecError> {
+    Ok(ProcessSpec {
+        command: raw.command,
+        env: raw.env,
+        stop_signal: raw.stop_signal.map(parse_signal).transpose()?,
+        stop_timeout: parse_duration(
+            "run.stop_timeout",
+            raw.stop_timeout,
+            Duration::from_secs(10),
+        )?,
+    })
+}
+
+fn parse_ready(raw: RawReady, defaults: &Readiness) -> Result<Readiness, SpecError> {
+    let mut question = HttpProbeOptions {
+        headers: BTreeMap::new(),
+        statuses: match raw.status {
+            Some(RawStatus::One(status)) => vec![status],
+            Some(RawStatus::Several(statuses)) => statuses,
+            None => Vec::new(),
+        },
+        socket: raw.socket,
+        has_tls: raw.http.as_ref().is_some_and(|url| url.starts_with("https://")),
+    };
+    for (name, value) in raw.host.map(|it| ("host".to_owned(), it)).into_iter().chain(raw.headers) {
+        question.add_header(&name, value)?;
+    }
+    let probe = match (raw.http, raw.tcp, raw.grpc.map(with_loopback_host), raw.command) {
+        (Some(url), None, None, None) => {
+            check_port("ready.http", &url, http_port(&url))?;
+            ReadinessProbe::Http(url)
+        }
+        (None, Some(address), None, None) => {
+            ReadinessProbe::Tcp(check_host_port("ready.tcp", with_loopback_host(address))?)
+        }
+        (None, None, Some(target), None) => {
+            let address = if target.contains("://") {
+                ""
+            } else {
+                target.split('/').next().unwrap_or_default()
+            };
+            match check_host_port("ready.grpc", address.to_owned()) {
+                Err(SpecError::InvalidValue { key, wanted, .. }) => {
+                    return Err(SpecError::InvalidValue { key, value: target, wanted });
+                }
+                checked => checked.map(|_| ReadinessProbe::Grpc(target))?,
+            }
+        }
+        (None, None, None, Some(command)) if !command.is_empty() => {
+            ReadinessProbe::Command(command)
+        }
+        // Files need no probe, and `ServiceSpec::check` refuses any other release without one.
+        (None, None, None, None) if raw.pages.is_some() || !raw.intended.0.is_empty() => {
+            ReadinessProbe::Nothing(())
+        }
+        _ => return Err(SpecError::OneProbe),
+    };
+    Ok(Readiness {
+        probe,
+        interval: parse_nonzero_duration("ready.interval", raw.interval, defaults.interval)?,
+        timeout: parse_nonzero_duration("ready.timeout", raw.timeout, defaults.timeout)?,
+        deadline: parse_nonzero_duration("ready.deadline", raw.deadline, defaults.deadline)?,
+        question,
+        pages: raw.pages,
+        intended: raw.intended,
+    })
+}
+
+fn parse_drain(raw: RawDrain) -> Result<DrainSpec, SpecError> {
+    Ok(DrainSpec {
+        listen: raw.listen.map(values::with_wildcard_host).map(check_ip_port).transpose()?,
+        timeout: parse_duration("drain.timeout", raw.timeout, DRAIN_TIMEOUT)?,
+        balancer_delay: parse_duration("drain.balancer_delay", raw.balancer_delay, Duration::ZERO)?,
+        on_timeout: raw.on_timeout,
+        return_delay: raw
+            .return_delay
+            .map(|text| parse_duration("drain.return_delay", Some(text), Duration::ZERO))
+            .transpose()?,
+    })
+}
+
+fn parse_duration(
+    key: &'static str,
+    text: Option<String>,
+    default: Duration,
+) -> Result<Duration, SpecError> {
+    let parse = |text: String| duration::parse(&text);
+    text.map_or(Ok(default), parse).map_err(|error| SpecError::Duration { key, error })
+}
+
+fn parse_nonzero_duration(
+    key: &'static str,
+    text: Option<String>,
+    default: Duration,
+) -> Result<Duration, SpecError> {
+    let parsed = parse_duration(key, text, default)?;
+    if parsed.is_zero() { Err(SpecError::Zero(key)) } else { Ok(parsed) }
+}
